@@ -32,6 +32,16 @@ A cluster keeps the defaults of the release that created it. Redis database 0 is
 version 1.
 """
 
+PLACEMENT_RING = 0
+PLACEMENT_EVEN = 1
+PLACEMENT_NEWEST = PLACEMENT_EVEN
+"""The newest version of the rules that place the replicas of a new cluster.
+
+Founding nodes derive the first shard map at every start, so a cluster keeps the version that it was created with.
+Version 0 takes the hash ring's lists as they are, and version 1 evens them out. Unlike the version of the defaults, it
+is not passed on to a cluster that is restored from a backup.
+"""
+
 ORIGINAL_SERVICES = ("kv", "lock", "meta")
 """The services assumed for a node whose release does not list its services in the peer handshake."""
 

@@ -21,7 +21,7 @@ from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.cluster.ring.shard_map import first_map
 from tenfold.cluster.security.addresses import is_loopback, split_address
 from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology
-from tenfold.cluster.types import NODE_PATTERN, Transport
+from tenfold.cluster.types import NODE_PATTERN, PLACEMENT_NEWEST, PLACEMENT_RING, Transport
 from tenfold.proto.gen import meta_pb2
 
 FORMAT = 1
@@ -99,6 +99,8 @@ class NodeConfig(msgspec.Struct, forbid_unknown_fields=True):
     """Unset for the defaults, so that hosts of earlier releases can read the file."""
     contacts: list[str] | msgspec.UnsetType = msgspec.UNSET
     """The addresses of `--join` at this start, through which members that have moved are found."""
+    placement: int | msgspec.UnsetType = msgspec.UNSET
+    """The version of the first shard map's rules. Unset for 0, so that hosts of earlier releases can read the file."""
 
     @property
     def node_address(self) -> NodeAddress:
@@ -139,7 +141,15 @@ class NodeConfig(msgspec.Struct, forbid_unknown_fields=True):
         if self.join:
             return meta_pb2.ShardMap(cluster_id=self.cluster)
         members = [(member.node, member.address, member.zone) for member in self.members]
-        shard_map = first_map(self.cluster, members, self.shards, min(self.replication_factor, len(members)), nodes_max)
+        shard_map = first_map(
+            self.cluster,
+            members,
+            self.shards,
+            min(self.replication_factor, len(members)),
+            nodes_max,
+            placement=self.placement or PLACEMENT_RING,
+            leader_zone=self.topology.leaders,
+        )
         shard_map.replication_factor = self.replication_factor  # Missing replicas are added as nodes join.
         shard_map.defaults = self.defaults
         self.topology.store_in(shard_map)
@@ -256,6 +266,8 @@ def _find_founding_problem(config: NodeConfig) -> str:
         return f"members: {len(names)}, must be 1 to {DEFAULT.nodes_max}"
     if not 1 <= config.shards <= DEFAULT.shards_max:
         return f"shards: {config.shards}, must be 1 to {DEFAULT.shards_max}"
+    if config.placement and not PLACEMENT_RING <= config.placement <= PLACEMENT_NEWEST:
+        return f"placement: {config.placement}, must be {PLACEMENT_RING} to {PLACEMENT_NEWEST}"
     # A cluster on several hosts may start with fewer nodes than replicas, and adds replicas as hosts join.
     may_grow = config.tls is not None and len(names) < config.replication_factor <= DEFAULT.nodes_max
     if not 1 <= config.replication_factor <= len(names) and not may_grow:

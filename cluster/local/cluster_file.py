@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 import secrets
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -17,7 +18,10 @@ from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.cluster.ring.zones import require_zone
 from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology
-from tenfold.cluster.types import DEFAULTS_NEWEST, Transport, node_name
+from tenfold.cluster.types import DEFAULTS_NEWEST, PLACEMENT_NEWEST, PLACEMENT_RING, Transport, node_name
+
+if TYPE_CHECKING:
+    from tenfold.proto.gen.meta_pb2 import ShardMap
 
 FORMAT = 2  # the version of the file's schema
 HOST = "127.0.0.1"
@@ -83,6 +87,8 @@ class ClusterFile(msgspec.Struct, forbid_unknown_fields=True):
     """Unset until `replication_factor` is changed."""
     topology: Topology | msgspec.UnsetType = msgspec.UNSET
     """Unset for the defaults. Its `leaders` is the first choice; the shard map has the current one."""
+    placement: int | msgspec.UnsetType = msgspec.UNSET
+    """The version of the first shard map's rules (see PLACEMENT_NEWEST). Unset in clusters that predate this field."""
 
     @property
     def founding_topology(self) -> Topology:
@@ -136,6 +142,21 @@ class ClusterFile(msgspec.Struct, forbid_unknown_fields=True):
         """
         return [entry.port for entry in [*self.nodes, *self.removed]]
 
+    def first_map(self) -> ShardMap:
+        """Return the members, the placement and the topology with which the cluster was created."""
+        from tenfold.cluster.ring.shard_map import first_map  # Imported late, so that nodes are started sooner.
+
+        shard_map = first_map(
+            bytes.fromhex(self.cluster_id),
+            [(entry.node, entry.address, entry.zone) for entry in self.founding_nodes],
+            self.shards,
+            self.founding_replicas,
+            placement=self.placement or PLACEMENT_RING,
+            leader_zone=self.founding_topology.leaders,
+        )
+        self.founding_topology.store_in(shard_map)
+        return shard_map
+
     def join(self, ports: Sequence[int], zones: Sequence[str]) -> list[NodeEntry]:
         """Add a node with the next free name for each port, assign `zones` round-robin, and return the new entries.
 
@@ -175,6 +196,8 @@ class ClusterFile(msgspec.Struct, forbid_unknown_fields=True):
             raise ValueError("nodes: two nodes have the same name")
         if invalid_names := [entry.node for entry in entries if not LOCAL_NODE_PATTERN.fullmatch(entry.node)]:
             raise ValueError(f"nodes: {invalid_names[0]!r} must match {LOCAL_NODE_PATTERN.pattern}")
+        if self.placement and not PLACEMENT_RING <= self.placement <= PLACEMENT_NEWEST:
+            raise ValueError(f"placement: {self.placement}, must be {PLACEMENT_RING} to {PLACEMENT_NEWEST}")
         # After a removal, the node count is not compared with the replication factor: the cluster enforces that.
         replicas_to_check = 1 if self.removed else self.replication_factor
         check_settings(len(self.nodes), replicas_to_check, self.shards, zones=[])
@@ -209,6 +232,7 @@ def new_cluster(
         repair_after_s=repair_after_s,
         defaults=DEFAULTS_NEWEST,
         topology=topology.or_unset(),
+        placement=PLACEMENT_NEWEST,
     )
 
 

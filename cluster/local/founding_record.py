@@ -17,6 +17,7 @@ import msgspec
 
 from tenfold.cluster.local.durable_files import replace_file
 from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology
+from tenfold.cluster.types import PLACEMENT_RING
 
 RECORD_FILE = "founded"
 
@@ -41,6 +42,7 @@ class FoundingSettings(msgspec.Struct):
     defaults: int = 0
     protocols: _FixedProtocolSettings | None = msgspec.field(default=None, name="doors")
     topology: Topology = DEFAULT_TOPOLOGY
+    placement: int = PLACEMENT_RING
 
     @classmethod
     def of(cls, node_config: object) -> FoundingSettings:
@@ -65,6 +67,7 @@ class FoundingSettings(msgspec.Struct):
             "shards": self.shards,
             "replication_factor": self.replication_factor,
             "defaults": self.defaults,
+            "placement": self.placement,
             "topology.election_timeout_ms": self.topology.election_timeout_ms,
             "topology.round_trips": self.topology.arguments()["zone_rtt"] or "empty",
             "topology.leaders": repr(self.topology.leaders),

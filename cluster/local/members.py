@@ -21,7 +21,6 @@ from tenfold.cluster.local.node_client import NodeClient
 from tenfold.cluster.local.placement import PlacementOperations
 from tenfold.cluster.local.remaining_files import ReportCallback
 from tenfold.cluster.local.stopped_files import FilesOfStoppedNode
-from tenfold.cluster.ring.shard_map import first_map
 from tenfold.proto.gen import meta_pb2
 
 JOIN_TIMEOUT_S = 60.0
@@ -48,12 +47,7 @@ class MemberOperations(PlacementOperations):
         """Return the newest shard map that a running node knows, or the initial map if no node answers."""
         with suppress(TenfoldError):
             return await self.fetch_shard_map()
-        cluster = self.launcher.cluster_file
-        initial_nodes = cluster.founding_nodes
-        members = [(entry.node, entry.address, entry.zone) for entry in initial_nodes]
-        shard_map = first_map(bytes.fromhex(cluster.cluster_id), members, cluster.shards, cluster.founding_replicas)
-        cluster.founding_topology.store_in(shard_map)
-        return shard_map
+        return self.launcher.cluster_file.first_map()
 
     async def _record_replication_factor(self, replicas: int) -> None:
         await self.launcher.record_replication_factor(replicas)

@@ -13,6 +13,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
+from functools import cached_property
 
 from xxhash import xxh3_64_intdigest
 
@@ -112,6 +113,12 @@ class Ring:
                 if len(seen) == len(self._zone):
                     return
 
+    @cached_property
+    def walks(self) -> list[list[str]]:
+        """The walk from the start of each of the shards 1..shards."""
+        ranges = [hash_range(shard, self.shards) for shard in range(1, self.shards + 1)]
+        return [list(self.walk(start)) for start, _ in ranges]
+
     def preference_lists(self, replicas: int) -> list[list[str]]:
         """Return the nodes that should hold each of the shards 1..shards, the preferred leader first.
 
@@ -121,10 +128,8 @@ class Ring:
         if not 1 <= replicas <= len(self._zone):
             raise ValueError(f"replicas: {replicas} is not in 1..{len(self._zone)}, the number of nodes")
         if replicas not in self._lists:
-            ranges = [hash_range(shard, self.shards) for shard in range(1, self.shards + 1)]
-            walks = [list(self.walk(start)) for start, _ in ranges]
             assigner = _ReplicaAssigner(self._zone, load_bound(len(self._zone), self.shards, replicas))
-            self._lists[replicas] = assigner.assign(walks, replicas)
+            self._lists[replicas] = assigner.assign(self.walks, replicas)
         return [list(nodes) for nodes in self._lists[replicas]]
 
 

@@ -20,8 +20,9 @@ from __future__ import annotations
 from collections.abc import Container, Sequence, Set
 
 from tenfold.cluster.limits import DEFAULT, Limits
+from tenfold.cluster.ring.even import even_preference_lists
 from tenfold.cluster.ring.ring import Ring
-from tenfold.cluster.types import META_SHARD, node_name
+from tenfold.cluster.types import META_SHARD, PLACEMENT_RING, node_name
 from tenfold.proto.gen import meta_pb2
 
 CLUSTER_ID_BYTES = 16
@@ -50,10 +51,14 @@ def first_map(
     shards: int,
     replication_factor: int,
     nodes_max: int = DEFAULT.nodes_max,
+    *,
+    placement: int = PLACEMENT_RING,
+    leader_zone: str = "",
 ) -> meta_pb2.ShardMap:
     """Return the map of a new cluster: epoch 1, every shard at version 1, and replica ids from 1 in preference order.
 
-    `members` are (node, address, zone) in the order of joining. Raises ValueError, naming the invalid field.
+    `members` are (node, address, zone) in the order of joining. `placement` is the version of the rules, and
+    `leader_zone` the zone over whose nodes they spread the leaders. Raises ValueError, naming the invalid field.
     """
     if not 1 <= len(members) <= nodes_max:
         raise ValueError(f"nodes: {len(members)} is not in 1..{nodes_max}")
@@ -65,7 +70,11 @@ def first_map(
     if len(zones) < len(members):
         raise ValueError("nodes: two members have the same name")
     ring = Ring(zones, shards, virtual_nodes=DEFAULT.virtual_nodes)
-    holders = [meta_nodes([node for node, _, _ in members]), *ring.preference_lists(replication_factor)]
+    if placement == PLACEMENT_RING:
+        lists = ring.preference_lists(replication_factor)
+    else:
+        lists = even_preference_lists(ring, zones, replication_factor, leader_zone)
+    holders = [meta_nodes([node for node, _, _ in members]), *lists]
     shard_map = meta_pb2.ShardMap(
         cluster_id=cluster_id,
         epoch=FIRST_EPOCH,

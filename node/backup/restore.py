@@ -40,7 +40,7 @@ from tenfold.cluster.local.local_cluster import REPLICAS
 from tenfold.cluster.local.lock import directory_lock
 from tenfold.cluster.protocols import PROTOCOLS
 from tenfold.cluster.ring.ring import shard_of
-from tenfold.cluster.ring.shard_map import data_shards, first_map
+from tenfold.cluster.ring.shard_map import data_shards
 from tenfold.cluster.ring.zones import failure_domain, zones_of
 from tenfold.node.backup import postgres
 from tenfold.node.backup.contents import Contents, verify_contents
@@ -285,9 +285,7 @@ class ClusterBuilder(NodeBuilder):
     """Writes a whole local cluster: the nodes' data, and the settings of `cluster`."""
 
     def __init__(self, reader: BackupReader, cluster: ClusterFile, report: ReportProgress) -> None:
-        members = [(entry.node, entry.address, entry.zone) for entry in cluster.nodes]
-        cluster_id = bytes.fromhex(cluster.cluster_id)
-        super().__init__(reader, first_map(cluster_id, members, cluster.shards, cluster.replication_factor), report)
+        super().__init__(reader, cluster.first_map(), report)
         self._cluster = cluster
 
     async def build(self, layout: Layout) -> None:

@@ -76,7 +76,7 @@ def _conflict_with_map(first: ShardMap, stored: ShardMap) -> str:
         remaining = {(replica.id, replica.node) for replica in row.replicas if replica.epoch <= FIRST_EPOCH}
         has_moved = row.version != first_row.version
         if not (remaining <= derived if has_moved else remaining == derived):
-            return f"members, their zones or replication_factor do not match the stored placement of shard {row.id}"
+            return f"members, their zones, placement or replication_factor do not match the stored shard {row.id}"
     return ""
 
 
@@ -93,5 +93,6 @@ def _conflict_with_replica(first: ShardMap, node: str, recovered: RecoveredShard
         return f"shards is {data_shards(first)}, but {node} has a replica of shard {shard}"
     is_of_first_map = recovered.replica < first.shards[shard].next_replica_id
     if is_of_first_map and recovered.replica != replica_on(first, shard, node):
-        return f"shards, members, their zones or replication_factor do not match {node}'s replica of shard {shard}"
+        settings = "shards, members, their zones, placement or replication_factor"
+        return f"{settings} do not match {node}'s replica of shard {shard}"
     return ""

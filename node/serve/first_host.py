@@ -22,6 +22,7 @@ from tenfold.cluster.local.layout import MASTER_KEYS
 from tenfold.cluster.local.master_keys import MasterKeys
 from tenfold.cluster.security.certificates import create_authority
 from tenfold.cluster.security.host_directory import HostDirectory, Secrets, TrustFiles
+from tenfold.cluster.types import PLACEMENT_NEWEST
 from tenfold.node.config import NodeConfig
 from tenfold.node.security.node_security import HostSecurity
 from tenfold.node.security.setup import create_security, create_server
@@ -47,7 +48,9 @@ def create_cluster(host: HostDirectory, options: ServeOptions) -> None:
     """
     settings = options.new_cluster
     token_secret = options.chosen_token_secret() or new_secret()
-    founder = Founder(options.name or FIRST_NODE, options.advertise, options.zone, enrollment="")
+    founder = Founder(
+        options.name or FIRST_NODE, options.advertise, options.zone, enrollment="", placement=PLACEMENT_NEWEST
+    )
     founding = Founding(
         cluster_id=secrets.token_hex(CLUSTER_ID_BYTES),
         expect=settings.expect or 1,

@@ -23,7 +23,7 @@ from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.cluster.security.addresses import is_loopback, is_wildcard, split_address
 from tenfold.cluster.security.host_directory import TrustFiles
 from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology
-from tenfold.cluster.types import DEFAULTS_NEWEST, NODE_PATTERN
+from tenfold.cluster.types import DEFAULTS_NEWEST, NODE_PATTERN, PLACEMENT_RING
 from tenfold.node.config import FORMAT as NODE_FORMAT
 from tenfold.node.config import MemberConfig, NodeConfig
 from tenfold.node.security.node_security import HostSecurity
@@ -42,6 +42,8 @@ class Founder(msgspec.Struct):
     zone: str
     enrollment: str
     """The random id that the host keeps in its directory while it enrolls. It is empty for the first host."""
+    placement: int = PLACEMENT_RING
+    """The newest version of the first shard map's rules that the host knew when it enrolled."""
 
 
 class Founding(msgspec.Struct):
@@ -98,10 +100,11 @@ class Founding(msgspec.Struct):
             node = earlier.node
         else:
             node = choose_name(entry.node for entry in (first, *others))
-        self.founders = [first, *others, Founder(node, request.address, request.zone, request.enrollment)]
+        founder = Founder(node, request.address, request.zone, request.enrollment, request.placement)
+        self.founders = [first, *others, founder]
 
     def config_of(self, founder: Founder) -> NodeConfig:
-        """Return the cluster-wide part of a founder's node.json."""
+        """Return the cluster-wide part of a founder's node.json, with rules of placement that all founders know."""
         return NodeConfig(
             format=NODE_FORMAT,
             cluster_id=self.cluster_id,
@@ -114,6 +117,7 @@ class Founding(msgspec.Struct):
             repair_after_s=self.repair_after_s,
             defaults=self.defaults,
             stored_topology=self.topology.or_unset(),
+            placement=min(entry.placement for entry in self.founders) or msgspec.UNSET,
         )
 
 

@@ -27,7 +27,7 @@ from tenfold.cluster.remote.cluster_choice import choose_cluster
 from tenfold.cluster.security.certificates import KeyPair
 from tenfold.cluster.security.host_directory import NODE_FILE, TRUST_DIRECTORY, HostDirectory, Secrets, TrustFiles
 from tenfold.cluster.security.token import TOKEN_VARIABLE
-from tenfold.cluster.types import node_name
+from tenfold.cluster.types import PLACEMENT_NEWEST, node_name
 from tenfold.cluster.wire.secure import TokenDial
 from tenfold.node.config import NodeConfig
 from tenfold.node.serve.founding import read_founding
@@ -114,6 +114,7 @@ class Enrollment:
             node=options.name,
             address=options.advertise,
             zone=options.zone,
+            placement=PLACEMENT_NEWEST,
         )
         loop = asyncio.get_running_loop()
         search_until = loop.time() + SEARCH_S

@@ -24,12 +24,15 @@ class EnrollRequest(_message.Message):
     NODE_FIELD_NUMBER: _builtins.int
     ADDRESS_FIELD_NUMBER: _builtins.int
     ZONE_FIELD_NUMBER: _builtins.int
+    PLACEMENT_FIELD_NUMBER: _builtins.int
     enrollment: _builtins.str
     """random; the same in every attempt from one directory"""
     node: _builtins.str
     """empty lets the cluster choose the name"""
     address: _builtins.str
     zone: _builtins.str
+    placement: _builtins.int
+    """the newest version of the first shard map's rules that the host knows"""
     def __init__(
         self,
         *,
@@ -37,10 +40,11 @@ class EnrollRequest(_message.Message):
         node: _builtins.str = ...,
         address: _builtins.str = ...,
         zone: _builtins.str = ...,
+        placement: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "enrollment", b"enrollment", "node", b"node", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "enrollment", b"enrollment", "node", b"node", "placement", b"placement", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

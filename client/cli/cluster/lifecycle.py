@@ -265,32 +265,16 @@ async def _wait_until_usable(
 ) -> dict[int, str]:
     """Wait until every shard has a leader and the nodes have connected, and return the leaders by shard.
 
-    This also evens out a new cluster, or gives an existing one its leaders' zone.
+    This also gives an existing cluster its leaders' zone.
     """
     from tenfold.cluster.local.startup import wait_until_connected
 
     leaders = await _wait_for_leaders(cluster, timeout_s)
     await wait_until_connected(cluster, started)
-    if is_new and _leaves_a_node_empty(cluster):
-        await cluster.rebalance()
-    elif not is_new and leaders_zone is not None:
-        await cluster.set_leaders(leaders_zone, wait=False)
-    else:
+    if is_new or leaders_zone is None:
         return leaders
+    await cluster.set_leaders(leaders_zone, wait=False)
     return await _wait_for_leaders(cluster, timeout_s)
-
-
-def _leaves_a_node_empty(cluster: LocalCluster) -> bool:
-    """Return whether the ring, which bounds loads only from above, needlessly leaves a node of a new cluster empty.
-
-    The first placement itself cannot change, because the nodes of existing clusters compute it again at each start.
-    """
-    from tenfold.cluster.ring.ring import Ring
-
-    settings = cluster.settings
-    ring = Ring(settings.zones, settings.shards)
-    holders = [node for nodes in ring.preference_lists(settings.replication_factor) for node in nodes]
-    return len(set(holders)) < len(cluster.nodes) <= len(holders)
 
 
 def _print_started(cluster: LocalCluster, started: list[str], leaders: dict[int, str], output: Output) -> None:

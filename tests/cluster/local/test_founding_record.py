@@ -21,6 +21,7 @@ EDITS = [
     ('"node": "n3"', '"node": "n7"', "founding nodes"),
     ('"joined": false', '"joined": true', "founding nodes"),
     ('"defaults": ', '"defaults": 1', "defaults is 1"),
+    ('"placement": 1', '"placement": 0', "placement is 0, but n1 was created with 1"),
     ('"secret"', '"sql_superuser": true, "secret"', "sql_superuser is true"),
     ('"cluster_id": "0', '"cluster_id": "1', "cluster_id is 10"),
 ]

@@ -5,6 +5,7 @@ import os
 from contextlib import closing
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from tenfold.cluster.errors import Code, TenfoldError
@@ -16,6 +17,7 @@ from tenfold.cluster.local.launcher import Launcher
 from tenfold.cluster.local.layout import BEFORE_RECOVERY, STAGING, Layout, RunFile
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.node.config import read_config
+from tests.cluster.ring.map_helpers import loads
 
 
 def create_cluster(directory, nodes=3, **settings):
@@ -367,3 +369,23 @@ def test_a_creation_that_a_power_cut_interrupted_can_be_repeated(tmp_path):
     (tmp_path / "n1" / "node.json.new").write_bytes(bytes(100))
     layout, cluster = create_cluster(tmp_path)
     assert config(layout, "n1").cluster_id == cluster.cluster_id
+
+
+@pytest.mark.parametrize("is_new", [True, False])
+def test_only_a_new_cluster_is_evened_out_and_its_nodes_agree_with_the_launcher(tmp_path, is_new):
+    layout, cluster = Layout(tmp_path), new_cluster(6, 3, 12, [], range(7001, 7007))
+    if not is_new:
+        cluster.placement = msgspec.UNSET
+    layout.create(cluster)
+    first = config(layout, "n6").first_map()
+    assert first.shards == layout.read().first_map().shards
+    assert (set(loads(first).values()) == {6}) == is_new
+
+
+def test_unknown_rules_of_placement_are_refused(tmp_path):
+    layout, cluster = Layout(tmp_path), new_cluster(1, 1, 1, [], [7001])
+    cluster.placement = 2
+    layout.create(cluster)
+    for read in (layout.read, lambda: config(layout, "n1")):
+        with pytest.raises(TenfoldError, match="placement: 2, must be 0 to 1"):
+            read()

@@ -17,6 +17,7 @@ from tenfold.node.backup.survivors import ShardSurvey, SurvivingReplica
 from tenfold.node.engines.cache.memory.memcached import cas_tokens
 from tenfold.node.engines.postgres.election import majority
 from tenfold.proto.gen.backup_pb2 import FreezeReply, FrozenReplica
+from tests.cluster.ring.map_helpers import leader_counts, loads
 
 
 def frozen(replica, term, *, leading=False, voters=(1, 2, 3), outgoing=()):
@@ -128,3 +129,10 @@ def test_two_restored_clusters_in_the_same_term_issue_different_cas_tokens():
     first, second, last = (next(cas_tokens(1003, 2, 12, salt)) for salt in (5, 10**18, 2**62 - 1))
     assert abs(first - second) > 10**6
     assert first % 12 == second % 12 and max(first, second, last) < next(cas_tokens(1004, 1, 12)) - 2**40
+
+
+def test_a_restored_cluster_is_even_although_it_keeps_the_old_defaults():
+    cluster = plan_cluster(Manifest(1, "00" * 16, 12, 3, [""] * 3, None, 0, None), NewSize(6))
+    first_map = cluster.first_map()
+    assert set(loads(first_map).values()) == {6} and set(leader_counts(first_map).values()) == {2}
+    assert cluster.defaults == 0

@@ -1,12 +1,15 @@
 """The list of a cluster's first hosts."""
 
+import msgspec
 import pytest
 
 from tenfold.cluster.errors import InvalidArgument
 from tenfold.cluster.topology import Topology
+from tenfold.cluster.types import PLACEMENT_NEWEST
 from tenfold.node.serve.founding import Founder, Founding, check_request
 from tenfold.node.serve.options import NewCluster, ServeOptions
 from tenfold.proto.gen.trust_pb2 import EnrollRequest
+from tests.cluster.ring.map_helpers import leader_counts, loads
 
 
 def request(letter, address, node=""):
@@ -61,3 +64,22 @@ def test_the_first_host_cannot_be_replaced(founding, duplicate):
 def test_an_invalid_request_is_refused(invalid, field):
     with pytest.raises(InvalidArgument, match=f"^{field}: "):
         check_request(invalid, "one:1")
+
+
+def six_founders(placement_of_last):
+    founding = Founding("00" * 16, 6, 12, 3, None, None, [Founder("n1", "one:1", "", "", PLACEMENT_NEWEST)])
+    for letter, placement in zip("abcde", [*[PLACEMENT_NEWEST] * 4, placement_of_last], strict=True):
+        founding.add(EnrollRequest(enrollment=32 * letter, address=f"{letter}:1", placement=placement))
+    return [founding.config_of(founder) for founder in founding.founders]
+
+
+@pytest.mark.parametrize("placement", [PLACEMENT_NEWEST, PLACEMENT_NEWEST + 1])
+def test_founders_start_with_an_even_map(placement):
+    for config in six_founders(placement):
+        first_map = config.first_map()
+        assert config.placement == PLACEMENT_NEWEST
+        assert set(loads(first_map).values()) == {6} and set(leader_counts(first_map).values()) == {2}
+
+
+def test_with_a_founder_of_an_earlier_release_all_get_a_configuration_that_it_can_read():
+    assert not any(b"placement" in msgspec.json.encode(config) for config in six_founders(None))
