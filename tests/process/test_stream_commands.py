@@ -31,6 +31,8 @@ def test_lines_of_a_file_come_out_as_they_went_in(cluster_dir, tmp_path):
     partitions = run_json(cluster_dir, "stream", "describe", "lines")
     assert sum(partition["end"] for partition in partitions) == 4
     assert all(partition["leader"] in partition["replicas"] for partition in partitions)
+    places = run_json(cluster_dir, "kv", "locate", "lines-0", "lines-1", "lines-2")
+    assert [partition["shard"] for partition in partitions] == [place["shard"] for place in places]
     assert len(run_text(cluster_dir, "stream", "consume", "lines", "--group", "readers").split("\n")) == 4
     assert run_text(cluster_dir, "stream", "consume", "lines", "--group", "readers") == "", (
         "the group has committed its offsets"

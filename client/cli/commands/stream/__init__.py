@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from tenfold.client.cli.command import command, method_command
+from tenfold.client.cli.commands.stream.describe import describe
 from tenfold.client.cli.commands.stream.windows import IDLE_S, windows
 from tenfold.client.cli.interrupts import suppress_interrupt
 from tenfold.client.cli.loading.lines import LinesFile, send_lines
@@ -74,14 +75,7 @@ method_command(
         "topic": "The name of the topic.",
     },
 )
-method_command(
-    app,
-    Stream.describe,
-    """Show each partition's leader, replicas, offsets, size and consumer lag.""",
-    {
-        "topic": "The name of the topic.",
-    },
-)
+command(app)(describe)
 
 Topic = Annotated[str, typer.Argument(metavar="TOPIC", help="The name of the topic.")]
 Partition = Annotated[
