@@ -1,5 +1,6 @@
 """A new leader gets the keys of the last term that was served, or none."""
 
+import asyncio
 from collections import deque
 from random import Random
 from types import SimpleNamespace
@@ -139,3 +140,61 @@ async def test_a_container_that_loses_parts_on_its_way_is_dropped(monkeypatch, m
     else:
         leaders.engines["n2"].env.memory.limit_bytes = 10_000
     assert (await leaders.serve("n2")).data == {}
+
+
+async def start_held_takeover():
+    """Let n2 fetch a key from n1 and wait for n3, which answers once the returned event is set."""
+
+    async def answer_later(*args):
+        await may_answer.wait()
+        return await leaders.engines["n3"].handover.on_hand_over(*args)
+
+    leaders, may_answer = Leaders(), asyncio.Event()
+    (await leaders.serve("n1")).put(b"key", b"kept")
+    leaders.engines["n3"].links.internal_commands[b"_GIVE"] = answer_later
+    leaders.elect("n2")
+    engine = leaders.engines["n2"]
+    engine.links.is_responsive = lambda node: node not in leaders.cut_off
+    engine.handover.start_takeover(1, engine.env.shards.replicas[1])
+    await advance_time(1)
+    assert engine.handover.shard_states[1] is None and engine.env.memory.used_bytes
+    return leaders, engine, may_answer
+
+
+async def test_a_takeover_waits_for_a_slow_node_only_while_it_is_heard():
+    leaders, engine, _ = await start_held_takeover()
+    leaders.cut_off = {"n3"}
+    await asyncio.wait_for(engine.handover.takeover_of(1), 1)
+    assert engine.handover.shard_states[1].space(DB).data == {b"key": b"kept"}
+
+
+@pytest.mark.parametrize("mishap", ["cancelled", "deposed", "elected again"])
+async def test_an_interrupted_takeover_serves_nothing_and_the_next_one_gets_the_keys(mishap):
+    leaders, engine, may_answer = await start_held_takeover()
+    takeover, replica = engine.handover.takeover_of(1), engine.env.shards.replicas[1]
+    if mishap == "cancelled":
+        takeover.cancel()
+    elif mishap == "deposed":
+        replica.leading = False
+    else:
+        leaders.elect("n2")
+    may_answer.set()
+    await asyncio.gather(takeover, return_exceptions=True)
+    assert engine.handover.shard_states[1] is None and engine.env.memory.used_bytes == 0
+    replica.leading = True
+    assert (await leaders.serve("n2")).data == {b"key": b"kept"}
+
+
+async def test_a_second_retirement_frees_the_first_and_is_kept_for_its_own_time():
+    leaders = Leaders()
+    space = await leaders.serve("n1")
+    space.put(b"key", b"old")
+    space.finish_write(b"key")
+    memory = leaders.engines["n1"].env.memory
+    bytes_of_one_copy = memory.used_bytes
+    (await leaders.serve("n1")).put(b"key", b"new")
+    await advance_time(DEADLINE_S - 1)
+    leaders.retire("n1")
+    assert memory.used_bytes == bytes_of_one_copy
+    await advance_time(2)
+    assert (await leaders.serve("n2")).data == {b"key": b"new"}
