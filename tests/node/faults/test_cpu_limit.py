@@ -1,12 +1,34 @@
 """The token bucket of the CPU limit. tests/process/test_bench_load.py checks it against the kernel's accounting."""
 
 import math
+import subprocess
+import sys
 
 import pytest
 
 from tenfold.cluster.errors import InvalidArgument
 from tenfold.node.faults.cpu_limit import PAUSE_S_MAX, CpuBudget, CpuLimit
 from tenfold.proto.gen.fault_pb2 import CpuShare
+
+BUSY_THEN_IDLE = """
+import asyncio, resource, signal, time, uvloop
+from tenfold.node.faults.cpu_limit import CpuLimit, CpuShare
+
+async def main():
+    limit = CpuLimit()
+    started_at, before_s = time.monotonic(), time.process_time()
+    await limit.limit(CpuShare(share=0.2), None)
+    while time.process_time() - before_s < 0.3:
+        await asyncio.sleep(0)
+    assert 0.3 / (time.monotonic() - started_at) < 0.25
+    switches = resource.getrusage(resource.RUSAGE_THREAD).ru_nvcsw
+    await asyncio.sleep(0.5)
+    assert resource.getrusage(resource.RUSAGE_THREAD).ru_nvcsw - switches < 10
+    limit.remove()
+    assert signal.getitimer(signal.ITIMER_PROF) == (0, 0)
+
+uvloop.run(main())
+"""
 
 
 def run(share, work):
@@ -42,3 +64,8 @@ def test_a_large_debt_is_paid_in_full_by_short_pauses():
 async def test_a_share_out_of_range_is_refused(share):
     with pytest.raises(InvalidArgument, match="share"):
         await CpuLimit().limit(CpuShare(share=share), None)
+
+
+@pytest.mark.long
+def test_a_real_process_is_limited_while_busy_and_not_woken_while_idle():
+    subprocess.run([sys.executable, "-c", BUSY_THEN_IDLE], check=True, timeout=60)
