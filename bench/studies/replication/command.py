@@ -10,6 +10,7 @@ from typing import Annotated, TypeVar
 import typer
 
 from tenfold.bench.harness.cluster import REPLICAS_MAX, VALUE_BYTES
+from tenfold.bench.harness.drivers.datasets import WrongDataError
 from tenfold.bench.harness.options import BYTES, COUNT, MILLISECONDS, parse_integers, parse_names, parse_numbers
 from tenfold.bench.harness.report import DEFAULT_OUT, INTERRUPTED, OutOption, QuickOption
 from tenfold.bench.studies.replication.cases import BASE_REPLICAS, MIXES, READS, WRITES_BY_SERVICE
@@ -20,7 +21,7 @@ from tenfold.bench.studies.replication.selection import topics_of, with_topics_f
 from tenfold.bench.studies.replication.testbed import describe_missing_postgres
 from tenfold.chaos.base.report.plots import NO_PLOT
 from tenfold.client.cli.command import command
-from tenfold.client.cli.output import Output, note
+from tenfold.client.cli.output import Exit, Output, fail, note
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.limits import DEFAULT
 
@@ -165,7 +166,11 @@ async def replication(
     out.mkdir(parents=True, exist_ok=True)  # This fails before the run if the report cannot be written.
     # Every headline names the first kind of write, so a single one needs no table.
     tabulated_options = [option for option in changed_options if option != "--service" or len(plan.writes) > 1]
-    build_report(await run_plan(plan), topics_of(tabulated_options), out).publish(output, out)
+    try:
+        results = await run_plan(plan)
+    except WrongDataError as error:
+        fail(Exit.FAILED, f"the cluster returned wrong data: {error}")
+    build_report(results, topics_of(tabulated_options), out).publish(output, out)
 
 
 def _with_baseline(baseline: Number, values: Iterable[Number]) -> tuple[Number, ...]:

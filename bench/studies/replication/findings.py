@@ -31,13 +31,14 @@ from tenfold.bench.studies.replication.cases import (
     Work,
     erasure_code,
 )
+from tenfold.bench.studies.replication.checked_keys import READ_KEYS
 from tenfold.bench.studies.replication.follower_faults import SLOW_BY_MS
 from tenfold.bench.studies.replication.freshness import WRITES_PER_S
 from tenfold.bench.studies.replication.modes import DATABASES, LEVELS, Tally
 from tenfold.bench.studies.replication.plan import MANY_CALLERS, Metric, format_size
 from tenfold.bench.studies.replication.recovery import PAIR_BYTES, PUTS_PER_S
 from tenfold.bench.studies.replication.results import TOLERANCE_MS, TOLERANCE_SHARE, TOO_NOISY, Results
-from tenfold.bench.studies.replication.testbed import BLOB_BYTES, READ_KEYS
+from tenfold.bench.studies.replication.testbed import BLOB_BYTES
 
 NO_CLEAR_DIFFERENCE = "and the rounds show no clear difference"
 UNCONFIRMED = "but the rounds vary too much to confirm that difference"

@@ -12,6 +12,7 @@ from bisect import bisect_right
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from tenfold.bench.harness.drivers.datasets import WrongDataError
 from tenfold.bench.harness.peers.plain_client import PlainClient
 from tenfold.bench.studies.replication.cases import Setup, Work
 from tenfold.bench.studies.replication.plan import Plan
@@ -73,7 +74,10 @@ async def measure_freshness(testbed: Testbed, rtt_ms: float, plan: Plan) -> Fres
     async def read(node: str, key: bytes, acknowledged: float, delay_ms: int) -> None:
         await asyncio.sleep(acknowledged + delay_ms / 1000 - time.perf_counter())
         elapsed_ms = max(delay_ms, (time.perf_counter() - acknowledged) * 1000)  # A timer may fire slightly early.
-        samples.append((elapsed_ms, await reader.get_from(node, key, node_pb2.STALE) == key))
+        value = await reader.get_from(node, key, node_pb2.STALE)
+        if value not in (key, b""):
+            raise WrongDataError(f"a stale read of {key.decode()} at {node} returned a value that was never written")
+        samples.append((elapsed_ms, value == key))
 
     async def write_and_read(key: bytes, start_s: float) -> None:
         await asyncio.sleep(start_s)

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from tenfold.bench.harness.cluster import BenchCluster, RandomData
 from tenfold.bench.harness.drivers.distributions import Distribution
-from tenfold.bench.harness.drivers.workloads import WORKLOADS, Load, Workload, default_load
+from tenfold.bench.harness.drivers.workloads import WORKLOADS, Load, default_load
 from tenfold.bench.harness.faults import injected
 from tenfold.bench.harness.load import Operation
 from tenfold.bench.studies.replication.cases import (
@@ -33,7 +33,9 @@ from tenfold.bench.studies.replication.cases import (
     Work,
     erasure_code,
 )
+from tenfold.bench.studies.replication.checked_keys import CheckedKeys
 from tenfold.client.cli.commands.sql.replication import ElectionState
+from tenfold.client.kv import Consistency
 from tenfold.client.node_roles import POSTGRES_STATE_KEY
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.formats.chunks import BLOCK_BYTES
@@ -45,7 +47,7 @@ if TYPE_CHECKING:
 
 SHARD = 1
 """The cluster's only data shard."""
-READ_KEYS = 1000
+READ_LEVELS = {work: cast("Consistency", level) for level, work in READS.items()}
 BLOB_BYTES = BLOCK_BYTES
 """The smallest object that is erasure-coded."""
 POSTGRES_TIMEOUT_S = 120.0
@@ -67,8 +69,7 @@ def _one_way_delay_s(rtt_ms: float) -> float:
 
 
 def _plan_loads(nodes: int) -> dict[Work, Load]:
-    """Return the load of each kind of request that a shared driver sends. Reads and mixes use the same keys."""
-    keys = replace(default_load("kv"), keys=READ_KEYS)
+    """Return the load of each kind of request that a shared driver sends."""
     blobs = partial(replace, keys=1, read_share=0.0, value_bytes=BLOB_BYTES)
     data, parity = erasure_code(nodes)
     return {
@@ -77,15 +78,7 @@ def _plan_loads(nodes: int) -> dict[Work, Load]:
         Work.PRODUCE: replace(default_load("stream"), keys=1),
         Work.BLOB_COPIES: blobs(default_load("blob")),
         Work.BLOB_CODED: blobs(default_load("blob"), coding=f"{data}+{parity}"),
-        **{work: replace(keys, read_share=1.0, consistency=level) for level, work in READS.items()},
-        **{work: replace(keys, read_share=share) for work, share in READ_SHARES.items()},
     }
-
-
-async def _read_stored_key(keys: Workload) -> int:
-    entry = await keys.read()
-    assert entry is not None, "a loaded key is missing"
-    return 1
 
 
 class Testbed:
@@ -95,14 +88,17 @@ class Testbed:
         self.cluster = cluster
         self._client = cluster.client
         self._data = RandomData(seed=1)
+        self._keys = CheckedKeys(cluster)
         self._loads: dict[Work, Load] = {}
         self._postgres: AsyncConnection | None = None
 
     async def prepare(self, works: Collection[Work]) -> None:
         """Create the keys, queue, topic, buckets and table that `works` need."""
         self._loads = {work: load for work, load in _plan_loads(len(self.cluster.local.nodes)).items() if work in works}
-        for load in {load.prefix: load for load in self._loads.values()}.values():
+        for load in self._loads.values():
             await WORKLOADS[load.service](self._client, load).prepare()
+        if any(work in READ_LEVELS or work in READ_SHARES for work in works):
+            await self._keys.prepare()
         if Work.INSERT in works:
             await self._execute_sql("create table if not exists bench (value bytea)")
             message = "Postgres did not start on every node; run without it, as in --service keys,queues"
@@ -120,13 +116,15 @@ class Testbed:
             return self._data.batch_operation(self.cluster.put_all, case.batch)
         if case.work in (Work.PUT, Work.INSERT):
             return partial(self._insert, case.work, os.urandom(case.value_bytes))
+        distribution = Distribution.ZIPF if case.is_zipfian else Distribution.UNIFORM
+        if case.work in READ_LEVELS:
+            return self._keys.operation(1.0, distribution, READ_LEVELS[case.work])
+        if case.work in READ_SHARES:
+            return self._keys.operation(READ_SHARES[case.work], distribution)
         load = self._loads[case.work]
-        if case.is_zipfian:
-            load = replace(load, distribution=Distribution.ZIPF)
         if load.service != "blob":
             load = replace(load, value_bytes=case.value_bytes)
-        workload = WORKLOADS[load.service](self._client, load)
-        return partial(_read_stored_key, workload) if case.work in READS.values() else workload.operation
+        return WORKLOADS[load.service](self._client, load).operation
 
     async def _insert(self, work: Work, value: bytes) -> int:
         """Write a new key, or a new row of Postgres."""

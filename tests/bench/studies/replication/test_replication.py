@@ -112,9 +112,12 @@ async def test_a_mix_has_its_share_of_reads_and_zipfian_keys_are_skewed():
     testbed = beds.Testbed(cluster)
     await testbed.prepare([Work.MIX_B])
     requests = []
+    stored = {key.decode(): value for call in cluster.put_all.await_args_list for key, value in call.args[0]}
 
     async def record(key, value=None, consistency=None):
         requests.append((key, value is None))
+        stored[key] = value or stored[key]
+        return SimpleNamespace(value=stored[key])
 
     cluster.client.kv = SimpleNamespace(get=record, put=record)
     # The first of 1,000 ranks has the share 1 / H(1000, 0.99), which is 0.129.
