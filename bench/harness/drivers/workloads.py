@@ -6,12 +6,12 @@ running cluster, and can find its data again however the run has ended.
 
 from __future__ import annotations
 
-import asyncio
 import secrets
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Mapping
 from copy import copy
-from itertools import count, cycle
+from functools import partial
+from itertools import count, cycle, repeat
 from random import Random
 from types import MappingProxyType
 from typing import ClassVar, NamedTuple, Self
@@ -21,19 +21,22 @@ import msgspec
 from tenfold.bench.harness.cluster import FILL_BATCH, FILL_CALLERS, VALUE_BYTES, write_batch
 from tenfold.bench.harness.drivers.distributions import Distribution, create_chooser
 from tenfold.bench.harness.load import Operation
-from tenfold.client.cache.settings import MAIN_DATABASE
+from tenfold.client.cache.settings import CACHE_DATABASE, DEFAULT_KEY_PREFIX, MAIN_DATABASE, durable_key_prefix
 from tenfold.client.client import Client
 from tenfold.client.core.tasks import map_concurrently
 from tenfold.client.kv import Consistency
 from tenfold.client.kv.results import Delete, Put
 from tenfold.cluster.errors import invalid
+from tenfold.cluster.formats.counts import format_count
+from tenfold.cluster.formats.record_batches import partition_name
 from tenfold.cluster.limits import DEFAULT, KIB, MIB
 from tenfold.cluster.ring.ring import shard_of
 from tenfold.node.engines.cache.environment import MEMORY_BYTES_MAX
 
 SCAN_KEYS_MAX = 100
 """YCSB's workload E scans from 1 to this many keys."""
-PARTITIONS = 12
+WARM_UP_NAMES_PER_SHARD = 20
+"""So many names all but certainly reach every shard that the workload can reach."""
 FILL_DEADLINE_S = 60.0
 CACHE_FILL_CALLERS = 32
 CACHE_ENTRY_BYTES = KIB
@@ -80,10 +83,16 @@ class Load(msgspec.Struct, frozen=True, tag=True):
     consistency: Consistency = "linearizable"
     coding: str = ""
     """The erasure code of blobs, such as "2+1". Without one, they are stored as full copies."""
+    partitions: int = 1
+    """The partitions of each queue, or of the topic."""
+    is_in_memory: bool = False
+    """Whether the cache's in-memory database is used instead of its durable one."""
 
     @property
     def logged_share(self) -> float:
         """The share of the requests that write to the log. Receiving from a queue does too."""
+        if self.is_in_memory:
+            return 0.0
         return 1.0 if self.service == "queue" else 1 - self.read_share
 
     def describe(self) -> str:
@@ -93,6 +102,10 @@ class Load(msgspec.Struct, frozen=True, tag=True):
         requests = " and ".join(f"{100 * share:.4g}% {name}" for share, name in shares if share)
         noun = WORKLOADS[self.service].noun
         targets = f"1 {noun}" if self.keys == 1 else f"{self.keys:,} {noun}s ({self.distribution})"
+        if self.partitions != WORKLOADS[self.service].default_partitions:
+            targets += f" {'of' if self.service == 'queue' else 'in'} {format_count(self.partitions, 'partition')}"
+        if self.is_in_memory:
+            targets += " in memory"
         size = f"{self.value_bytes:,} bytes" if self.value_bytes % KIB else f"{self.value_bytes // KIB:,} KiB"
         return f"{requests} on {targets}" + (f", with values of {size}" if self.value_bytes else "")
 
@@ -111,8 +124,7 @@ class Workload(ABC):
     value_bytes_max: ClassVar[int] = 256 * KIB
     stores_every_key: ClassVar[bool] = False
     """Whether `prepare` writes a value for each key."""
-    warm_ups_per_shard: ClassVar[int] = 4
-    """With random keys, this many open 98% of a client's sessions."""
+    default_partitions: ClassVar[int] = 1
 
     def __init__(self, client: Client, load: Load, generator: int = 0) -> None:
         self._client = client
@@ -141,9 +153,33 @@ class Workload(ABC):
         other._client = client
         return other
 
+    @classmethod
+    def count_warm_ups(cls, load: Load, shards: int) -> int:
+        """Return how often each client must run the operation of `plan_warm_up`."""
+        return shards
+
     def plan_warm_up(self, shards: int) -> Operation:
-        """Return an operation that opens this client's sessions if it runs `warm_ups_per_shard` times per shard."""
-        return self._send_each_kind
+        """Return an operation that opens this client's connections and sessions, by visiting one shard after another.
+
+        Clients differ in their order, so that they do not all wait for the same node.
+        """
+        by_shard: dict[int, int] = {}
+        for index in range(min(len(self.names), WARM_UP_NAMES_PER_SHARD * shards)):
+            by_shard[shard_of(self._routing_key(index), shards)] = index
+            if len(by_shard) == shards:
+                break
+        visitor = copy(self)
+        indexes = cycle(self._random.sample(list(by_shard.values()), len(by_shard)))
+
+        async def visit_next_shard() -> int:
+            visitor._choose_index = repeat(next(indexes)).__next__
+            return await visitor._send_each_kind()
+
+        return visit_next_shard
+
+    def _routing_key(self, index: int) -> bytes:
+        """Return the key whose hash chooses the shard for the name at `index`."""
+        return self.names[index].encode()
 
     async def _send_each_kind(self) -> int:
         """Send each kind of request that the load has, however rare it is. Only a write opens a session."""
@@ -177,7 +213,6 @@ class Keys(Workload):
     default_keys = 10_000
     value_bytes_max = DEFAULT.value_bytes_max
     stores_every_key = True
-    warm_ups_per_shard = 1
 
     def __init__(self, client: Client, load: Load, generator: int = 0) -> None:
         super().__init__(client, load, generator)
@@ -191,24 +226,13 @@ class Keys(Workload):
 
         await map_concurrently(fill, range(0, len(self.names), size), FILL_CALLERS)
 
-    def plan_warm_up(self, shards: int) -> Operation:
-        """Visit each shard once. Clients differ in their order, so that they do not all wait for the same node."""
-        by_shard: dict[int, str] = {}
-        for name in self.names:
-            by_shard[shard_of(name.encode(), shards)] = name
-            if len(by_shard) == shards:
-                break
-        names = cycle(self._random.sample(list(by_shard.values()), len(by_shard)))
-
-        async def visit_next_shard() -> int:
-            name = next(names)
-            if self._load.read_share < 1:
-                await self._client.kv.put(name, self.draw_value())
-            if self._load.read_share > 0:
-                await self._client.kv.get(name, consistency=self._load.consistency)
-            return 1
-
-        return visit_next_shard
+    async def _send_each_kind(self) -> int:
+        """An insertion or a scan would not go to the shard of the chosen key."""
+        if self._load.read_share < 1:
+            await self._client.kv.put(self._choose_name(), self.draw_value())
+        if self._load.read_share > 0:
+            await self._client.kv.get(self._choose_name(), consistency=self._load.consistency)
+        return 1
 
     async def _write_all(self, entries: list[Put] | list[Delete]) -> None:
         await write_batch(self._client, entries, FILL_DEADLINE_S)
@@ -281,8 +305,14 @@ class Queues(Workload):
     default_keys = 1
     keys_max = 1000
 
+    @classmethod
+    def count_warm_ups(cls, load: Load, shards: int) -> int:
+        """A client takes a queue's partitions in turn."""
+        return min(load.keys, shards) * load.partitions
+
     async def prepare(self) -> None:
-        await map_concurrently(self._client.queue.create, self.names, FILL_CALLERS)
+        create = partial(self._client.queue.create, partitions=self._load.partitions)
+        await map_concurrently(create, self.names, FILL_CALLERS)
 
     async def read(self) -> None:
         if message := await self._client.queue.receive(self._choose_name()):
@@ -301,27 +331,32 @@ class Streams(Workload):
     """One topic. A read fetches a key's partition from the last record that this process has written or read there."""
 
     default_mix = Mix(0.0, Distribution.UNIFORM, read="fetch", write="produce")
+    default_partitions = 12
     default_keys = 10_000
 
     def __init__(self, client: Client, load: Load, generator: int = 0) -> None:
         super().__init__(client, load, generator)
-        self._last_offsets = [0] * PARTITIONS
+        self._last_offsets = [0] * load.partitions
+
+    def _routing_key(self, index: int) -> bytes:
+        return partition_name(self._load.prefix, index % self._load.partitions)
 
     async def prepare(self) -> None:
-        topic = self._load.prefix
-        await self._client.stream.create(topic, partitions=PARTITIONS)
-        records = (self._client.stream.produce(topic, self.draw_value(), partition=part) for part in range(PARTITIONS))
-        await asyncio.gather(*records)
+        async def produce_first(partition: int) -> None:
+            await self._client.stream.produce(self._load.prefix, self.draw_value(), partition=partition)
+
+        await self._client.stream.create(self._load.prefix, partitions=self._load.partitions)
+        await map_concurrently(produce_first, range(self._load.partitions), FILL_CALLERS)
 
     async def read(self) -> None:
-        partition = self._choose_index() % PARTITIONS
+        partition = self._choose_index() % self._load.partitions
         if records := await self._client.stream.read(self._load.prefix, partition, self._last_offsets[partition]):
             self._advance(partition, records[-1].offset)
 
     async def write(self) -> None:
         index = self._choose_index()
         position = await self._client.stream.produce(
-            self._load.prefix, self.draw_value(), key=self.names[index], partition=index % PARTITIONS
+            self._load.prefix, self.draw_value(), key=self.names[index], partition=index % self._load.partitions
         )
         self._advance(position.partition, position.offset)
 
@@ -343,6 +378,11 @@ class Blobs(Workload):
     default_value_bytes = 256 * KIB
     value_bytes_max = 16 * MIB
     stores_every_key = True
+
+    @classmethod
+    def count_warm_ups(cls, load: Load, shards: int) -> int:
+        """A name does not determine the nodes of an object's files, so it takes more requests to reach them all."""
+        return 4 * shards
 
     async def prepare(self) -> None:
         await self._client.blob.create(self._load.prefix, coding=self._load.coding)
@@ -369,16 +409,26 @@ class Blobs(Workload):
 
 
 class CachedKeys(Workload):
-    """Strings in the cache's main database, which is durable and therefore replicated."""
+    """Strings in the cache's main database, which is durable and therefore replicated, or in its in-memory one."""
 
     default_mix = Mix(0.5, Distribution.UNIFORM)
     default_keys = 1000
     keys_max = 100_000
     stores_every_key = True
 
+    @property
+    def _db(self) -> int:
+        return CACHE_DATABASE if self._load.is_in_memory else MAIN_DATABASE
+
+    def _routing_key(self, index: int) -> bytes:
+        prefix = DEFAULT_KEY_PREFIX if self._load.is_in_memory else durable_key_prefix(MAIN_DATABASE)
+        return prefix + self.names[index].encode()
+
     async def require_harmless(self) -> None:
         settings = await self._client.cache.settings()
         advice = "leave out --dir and --address to measure a temporary cluster"
+        if self._load.is_in_memory:
+            raise invalid("--in-memory", f"the load could evict other keys; {advice}")
         if settings[MAIN_DATABASE].write != "durable":
             problem = f"the cache's database {MAIN_DATABASE} is not durable, so the load could evict other keys"
             raise invalid("--workload", f"{problem}; {advice}")
@@ -395,17 +445,19 @@ class CachedKeys(Workload):
         await map_concurrently(self._put, self.names, CACHE_FILL_CALLERS)
 
     def _put(self, name: str) -> Awaitable[object]:
-        return self._client.cache.put(name, self.draw_value())
+        return self._client.cache.put(name, self.draw_value(), db=self._db)
 
     def read(self) -> Awaitable[object]:
-        return self._client.cache.get(self._choose_name())
+        return self._client.cache.get(self._choose_name(), db=self._db)
 
     def write(self) -> Awaitable[object]:
         return self._put(self._choose_name())
 
     async def remove(self) -> bool:
         batches = (self.names[start : start + FILL_BATCH] for start in range(0, len(self.names), FILL_BATCH))
-        counts = [await self._client.cache.run("DEL", *names, deadline_s=FILL_DEADLINE_S) for names in batches]
+        counts = [
+            await self._client.cache.run("DEL", *names, db=self._db, deadline_s=FILL_DEADLINE_S) for names in batches
+        ]
         return any(counts)
 
 
@@ -418,5 +470,14 @@ def default_load(service: str) -> Load:
     """Return the default settings of a service's workload, with a new prefix."""
     workload = WORKLOADS[service]
     mix = workload.default_mix
-    keys, value_bytes = workload.default_keys, workload.default_value_bytes
-    return Load(service, draw_prefix(), mix.read, mix.write, mix.read_share, keys, value_bytes, mix.distribution)
+    return Load(
+        service=service,
+        prefix=draw_prefix(),
+        read=mix.read,
+        write=mix.write,
+        read_share=mix.read_share,
+        keys=workload.default_keys,
+        value_bytes=workload.default_value_bytes,
+        distribution=mix.distribution,
+        partitions=workload.default_partitions,
+    )

@@ -14,6 +14,7 @@ limits.py         which resource limited a curve
 ramp.py           measures steps on one cluster
 runner.py         prepares the clusters, and measures them in turns
 capacity.py       compares the peaks with each other, with the ideal and with the user's target
+spread.py         whether the workload lives in few shards, and what would spread it
 advice.py         the command that would do better than a lower bound
 costs.py          the CPU time of a request on a leader and on its followers
 zones.py          each zone's latency, for each place of the leaders and with each zone down

@@ -11,7 +11,6 @@ distance from the ideal is the product of two known factors: how busy the nodes 
 from __future__ import annotations
 
 import math
-from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 from statistics import fmean
@@ -24,7 +23,7 @@ from tenfold.bench.studies.load.utilization import ShardLoad
 from tenfold.cluster.formats.counts import format_count
 
 NOTABLE_FACTOR = 1.15
-"""A smaller ratio is within the noise between two runs, and gets no explanation."""
+"""A smaller ratio is within the noise between two runs, and is explained only if it exceeds the ideal."""
 BUSY_LEADER_FACTOR = 1.05
 HOT_FACTOR = 1.5
 HOT_DEVIATIONS = 5
@@ -73,11 +72,7 @@ class Capacity(NamedTuple):
     @property
     def hot_shard(self) -> HotShard | None:
         """The shard that got far more calls at the peak than chance explains, if they kept its leader busy."""
-        calls: Counter[int] = Counter()
-        loads: dict[int, ShardLoad] = {}
-        for step in self.curve.peak_steps:
-            loads.update(step.utilization.shards)
-            calls.update({shard: load.calls for shard, load in step.utilization.shards.items()})
+        calls, loads = self.curve.calls_by_shard, self.curve.shards
         if calls.total() <= 0:
             return None
         ((shard, most),) = calls.most_common(1)
@@ -106,8 +101,7 @@ class Capacity(NamedTuple):
         return (
             f"Shard {hot.shard} is hot: with {format_count(self.curve.setup.nodes, 'node')}, it got {hot.share:.0%} of "
             f"the calls. Its leader {hot.leader} used {cpu[hot.leader]:.1%} of a core, and the average node "
-            f"{fmean(cpu.values()):.1%}. A key, a queue, a bucket or a durable cache database is in one shard with "
-            "one leader, whose work more nodes cannot share. Spread the load over more keys, queues or the like."
+            f"{fmean(cpu.values()):.1%}. More nodes cannot share the work of one leader."
         )
 
 
@@ -171,14 +165,20 @@ class Comparison:
         return baseline.curve.peak_per_s * more_nodes * baseline.replicas_per_request / member.replicas_per_request
 
     def explain(self, member: Capacity) -> str:
-        """Return why a peak is above or below the ideal, or "" if it is close or the nodes' CPU was not the limit."""
+        """Return why a peak is above the ideal, or clearly below it for lack of CPU time. Otherwise return ""."""
         baseline, ideal_per_s = self.members[0], self.ideal_per_s(member)
+        if not (ideal_per_s and member.is_comparable):
+            return ""
+        ratio = round(member.curve.peak_per_s / ideal_per_s, 2)
         is_cpu_bound = baseline.limit.resource is member.limit.resource is Resource.NODE_CPU
-        if not (ideal_per_s and is_cpu_bound and member.is_comparable):
+        if ratio <= 1 and not (is_cpu_bound and _is_notable(ratio)):
             return ""
-        ratio = member.curve.peak_per_s / ideal_per_s
-        if not _is_notable(ratio):
-            return ""
+        if not is_cpu_bound:
+            return (
+                f"{self.label(member)} reach {ratio:.0%} of the ideal, which holds only where the nodes' CPU is the "
+                f"limit. The limit was {member.limit.resource} here, and {baseline.limit.resource} with "
+                f"{self.label(baseline)}."
+            )
         pair = (member, baseline)
         busy, busy_before = (fmean(side.curve.cpu_by_node.values()) for side in pair)
         cost_us, before_us = ((side.curve.cpu_us_per_request or 0) / side.replicas_per_request for side in pair)
@@ -187,13 +187,15 @@ class Comparison:
             f"{self.label(member)} reach {ratio:.0%} of the ideal. Compared with {self.label(baseline)}, the average "
             f"node used {busy:.1%} of a core {contrast}"
         )
-        if hot := member.hot_shard:  # The cost of a replica would include the CPU time of all the idle nodes.
+        if ratio < 1 and (hot := member.hot_shard):  # A replica's cost would include the CPU time of the idle nodes.
             return f"{usage}. One hot shard got {hot.share:.0%} of the calls."
         sentences = [f"{usage}, and a request cost each replica {cost_us:,.0f} µs instead of {before_us:,.0f}."]
         if ratio < 1 and member.spare_nodes:
             sentences.append(f"{format_count(member.spare_nodes, 'node')} had no shard to lead; raise --shards.")
-        elif _is_notable(cost_us / before_us):
+        elif _is_notable(cost_us / before_us) or (ratio > 1 and cost_us < before_us):
             sentences += self._explain_cost(member, is_cheaper=cost_us < before_us)
+        if ratio > 1 and member.curve.peak.low / ideal_per_s <= baseline.curve.peak.high / baseline.curve.peak_per_s:
+            sentences.append("The gain above the ideal is within the range of the rounds.")
         return " ".join(sentences)
 
     def _explain_cost(self, member: Capacity, *, is_cheaper: bool) -> list[str]:
@@ -202,13 +204,33 @@ class Comparison:
         roles = median_costs(member.curve.probes)
         if is_cheaper and not self.is_by_nodes and roles and roles.leader_us > NOTABLE_FACTOR * roles.follower_us:
             causes.append(f"A follower does only {roles.follower_us / roles.leader_us:.0%} of a leader's work.")
-        batch, before = member.curve.requests_per_sync, self.members[0].curve.requests_per_sync
-        if member.logged_share and batch and before and _is_notable(batch / before) and (batch > before) == is_cheaper:
-            size = "larger" if is_cheaper else "smaller"
-            causes.append(f"Batches were {size}: {batch:.1f} requests for each fsync instead of {before:.1f}.")
-            if self.is_by_nodes and member.curve.setup.clients and not is_cheaper:
-                causes.append("Each node has fewer of the same --clients to fill a batch.")
+        batches = self._compare_batches(member, are_larger=is_cheaper) if member.logged_share else []
+        if batches:
+            causes.append(f"Batches were {'larger' if is_cheaper else 'smaller'}: {', and '.join(batches)}.")
+        setup, baseline = member.curve.setup, self.members[0]
+        if batches and self.is_by_nodes and setup.clients:
+            if setup.clients_per_node and is_cheaper:
+                causes.append(
+                    f"The same shards had {setup.clients:,} clients to fill their batches instead of "
+                    f"{baseline.curve.setup.clients:,}, so {self.label(baseline)} may serve more with a higher "
+                    "--clients-per-node."
+                )
+            elif not (setup.clients_per_node or is_cheaper):
+                causes.append("Each node has fewer of the same --clients to fill a batch; see --clients-per-node.")
         return causes
+
+    def _compare_batches(self, member: Capacity, *, are_larger: bool) -> list[str]:
+        """Describe each measure of a batch that differs from the baseline's in the given direction."""
+        curve, baseline = member.curve, self.members[0].curve
+        measures = {
+            "requests for each fsync": (curve.requests_per_sync, baseline.requests_per_sync),
+            "calls for each log entry": (curve.calls_per_entry, baseline.calls_per_entry),
+        }
+        return [
+            f"{size:.1f} {unit} instead of {before:.1f}"
+            for unit, (size, before) in measures.items()
+            if size and before and _is_notable(size / before) and (size > before) == are_larger
+        ]
 
 
 def _group_by_replicas(capacities: Sequence[Capacity]) -> list[list[Capacity]]:

@@ -94,7 +94,7 @@ def plan_clusters(options: ClusterOptions, client_zone: str) -> list[LocalCluste
     zones = parse_zones(options.zones)
     if client_zone:
         require_zone("zone", client_zone, zones)
-    sizes = _list_sizes(options, len(zones))
+    sizes = list_sizes(options)
     if share := parse_node_cpu(options.node_cpu):
         _require_cores(max(nodes for nodes, _ in sizes), share)
     return [
@@ -111,8 +111,9 @@ def plan_clusters(options: ClusterOptions, client_zone: str) -> list[LocalCluste
     ]
 
 
-def _list_sizes(options: ClusterOptions, zones: int) -> list[tuple[int, int]]:
+def list_sizes(options: ClusterOptions) -> list[tuple[int, int]]:
     """Return the nodes and the replicas of each cluster."""
+    zones = len(parse_zones(options.zones))
     factors: Sequence[int] = ()
     if options.replicas is not None or zones:
         text = str(zones) if options.replicas is None else options.replicas

@@ -12,6 +12,7 @@ from typing import Annotated
 
 import typer
 
+from tenfold.bench.harness.cluster import SHARDS
 from tenfold.bench.harness.drivers.workloads import Load
 from tenfold.bench.harness.points import PointIndex, Rows
 from tenfold.bench.harness.report import DEFAULT_OUT, INTERRUPTED, OutOption, Report
@@ -23,6 +24,7 @@ from tenfold.bench.studies.load.clusters import (
     Nodes,
     Replicas,
     Shards,
+    list_sizes,
     open_running,
     parse_node_cpu,
     plan_clusters,
@@ -31,8 +33,10 @@ from tenfold.bench.studies.load.options import (
     CLIENTS_MAX,
     ConsistencyOption,
     DistributionOption,
+    InMemory,
     Keys,
     MixOption,
+    Partitions,
     Reads,
     ValueSize,
     WorkloadOption,
@@ -69,6 +73,23 @@ Clients = Annotated[
         "for each generator, which merges concurrent requests.",
     ),
 ]
+ClientsPerNode = Annotated[
+    int | None,
+    typer.Option(
+        "--clients-per-node",
+        min=1,
+        max=CLIENTS_MAX,
+        help="Use this many separate clients for each node, so that the clients grow with the cluster. Default: see "
+        "--clients.",
+    ),
+]
+PeakOnly = Annotated[
+    bool,
+    typer.Option(
+        "--peak-only",
+        help="Measure only each peak and one low rate, and no latency curve or overload. It needs separate clients.",
+    ),
+]
 TargetRate = Annotated[
     int | None,
     typer.Option("--target-rate", min=1, max=10**9, help="Report how many nodes this many requests a second need."),
@@ -99,10 +120,13 @@ async def measure_load(
     keys: Keys = None,
     distribution: DistributionOption = None,
     consistency: ConsistencyOption = None,
+    partitions: Partitions = None,
+    in_memory: InMemory = False,
     nodes: Nodes = None,
     replicas: Replicas = None,
     node_cpu: NodeCpu = None,
     clients: Clients = None,
+    clients_per_node: ClientsPerNode = None,
     target_rate: TargetRate = None,
     shards: Shards = None,
     zones: Zones = None,
@@ -114,6 +138,7 @@ async def measure_load(
     address: Address = None,
     seconds: Seconds = 2.0,
     rounds: Rounds = 5,
+    peak_only: PeakOnly = False,
     generators: GeneratorCount = None,
     out: OutOption = DEFAULT_OUT,
 ) -> None:
@@ -121,22 +146,37 @@ async def measure_load(
 
     All options apply together. The rate of an open loop rises to twice what each cluster serves, which takes about a
     minute for each. The page load.html shows the capacities, their limits and the latencies. Pass --node-cpu and
-    --clients so that the nodes are the limit, and not this host.
+    --clients-per-node so that the nodes are the limit, and not this host.
 
     With zones, the page also shows each zone's latency for each place of the leaders, and with each zone down.
     """
-    load = parse_load(workload, WorkloadOptions(mix, reads, value_size, keys, distribution, consistency))
+    options = WorkloadOptions(mix, reads, value_size, keys, distribution, consistency, partitions, in_memory or None)
+    load = parse_load(workload, options)
     is_temporary = running is None and address is None
-    generators = _count_generators(generators, clients)
-    plan = Plan(load, zone or "", generators, seconds, rounds, clients, parse_node_cpu(node_cpu), is_temporary)
+    plan = Plan(
+        load=load,
+        zone=zone or "",
+        generators=generators or max(1, len(os.sched_getaffinity(0)) // CORES_PER_GENERATOR),
+        seconds=seconds,
+        rounds=rounds,
+        clients=clients,
+        node_cpu=parse_node_cpu(node_cpu),
+        is_temporary=is_temporary,
+        clients_per_node=clients_per_node,
+        is_peak_only=peak_only,
+    )
     settings = ClusterOptions(nodes, node_cpu, replicas, shards, zones, zone_rtt, leaders, election_timeout)
     temporary = plan_clusters(settings, plan.zone) if is_temporary else []
     async with AsyncExitStack() as stack:
         with definite_failures():
             clusters: Sequence[ClusterHandle] = temporary
-            if not is_temporary:
+            if is_temporary:
+                for node_count, _ in list_sizes(settings):
+                    _check_plan(plan, node_count, shards or SHARDS, generators)
+            else:
                 clusters = [await open_running(running, address, settings)]
                 stack.push_async_callback(clusters[0].close)
+                _check_plan(plan, len(clusters[0].nodes), clusters[0].settings.shards, generators)
             _announce(plan, clusters[0])
             out.mkdir(parents=True, exist_ok=True)  # This fails before the run if the report cannot be written.
             for number, cluster in enumerate(temporary, 1):
@@ -144,17 +184,26 @@ async def measure_load(
                 await stack.enter_async_context(cluster)
             curves, placements = await measure_clusters(clusters, plan)
     description = f"{load.describe()}, from the zone {zone}" if zone else load.describe()
-    logged_share = load.logged_share if isinstance(load, Load) else 1.0
-    typed = _list_typed_options(context)
-    results = Results(description, isinstance(load, Load), curves, placements, logged_share, target_rate, typed)
+    built_in = load if isinstance(load, Load) else None
+    results = Results(description, built_in, curves, placements, target_rate, _list_typed_options(context))
     write_report(output, out, results)
 
 
-def _count_generators(generators: int | None, clients: int | None) -> int:
-    if generators and clients and generators > clients:
-        raise invalid("--generators", f"{generators} processes need as many clients, but --clients is {clients}")
-    default = max(1, len(os.sched_getaffinity(0)) // CORES_PER_GENERATOR)
-    return generators or min(default, clients or default)
+def _check_plan(plan: Plan, nodes: int, shards: int, typed_generators: int | None) -> None:
+    """Raise InvalidArgument if the options contradict each other, or do not suit a cluster of this size."""
+    clients = plan.count_clients(nodes)
+    if plan.clients and plan.clients_per_node:
+        raise invalid("--clients-per-node", "cannot be combined with --clients")
+    if plan.is_peak_only and not clients:
+        raise invalid("--peak-only", "needs --clients or --clients-per-node; otherwise only the curve finds the peak")
+    if clients and clients > CLIENTS_MAX:
+        raise invalid("--clients-per-node", f"{nodes} nodes would have {clients:,} clients, at most {CLIENTS_MAX:,}")
+    if typed_generators and clients and typed_generators > clients:
+        raise invalid("--generators", f"{typed_generators} processes need as many clients, but a cluster has {clients}")
+    if isinstance(plan.load, Load) and plan.load.service == "queue" and plan.load.partitions > shards:
+        raise invalid(
+            "--partitions", f"{plan.load.partitions}, at most {shards}: a queue has at most one in each shard"
+        )
 
 
 def _announce(plan: Plan, cluster: ClusterHandle) -> None:
@@ -171,10 +220,10 @@ def _announce(plan: Plan, cluster: ClusterHandle) -> None:
         )
 
 
-def _list_typed_options(context: typer.Context) -> dict[str, str]:
-    """Return the options that differ from their defaults, except those of the output."""
+def _list_typed_options(context: typer.Context) -> dict[str, str | None]:
+    """Return the options that differ from their defaults, except those of the output. A flag has the value None."""
     return {
-        option.opts[0]: str(value)
+        option.opts[0]: None if value is True else str(value)
         for option in context.command.params
         if (value := context.params.get(option.name or "")) not in (None, option.default)
         and option.name not in ("out", "json")
@@ -200,6 +249,6 @@ def write_report(output: Output, out: Path, results: Results) -> None:
         summary=f"{summary}\n\nOpen {out / PAGE} for the charts.",
         points=_index_points(results),
         page=partial(write_page, results=results),
-        plots={PLOT: lambda path: write_plot(path, results.charts, results.curves)},
+        plots={PLOT: lambda path: write_plot(path, results.charts, results.curves if results.has_curves else ())},
         failure="" if all(curve.peak_per_s for curve in results.curves) else "a cluster served no request",
     ).publish(output, out)

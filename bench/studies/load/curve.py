@@ -23,7 +23,7 @@ from typing import NamedTuple
 from tenfold.bench.harness.load import Sample
 from tenfold.bench.harness.ratios import Figure
 from tenfold.bench.studies.load.costs import RoleCosts
-from tenfold.bench.studies.load.utilization import Utilization
+from tenfold.bench.studies.load.utilization import ShardLoad, Utilization
 from tenfold.chaos.base.statistics import percentile
 from tenfold.cluster.formats.counts import format_count
 
@@ -153,6 +153,8 @@ class Setup(NamedTuple):
     """The share of a core to which each node is limited."""
     clients: int | None = None
     """The number of separate clients. Without them, each generator has one client that merges its requests."""
+    clients_per_node: int | None = None
+    """Set if the number of separate clients grows with the cluster."""
     is_remote: bool = False
 
     def describe(self) -> str:
@@ -221,13 +223,33 @@ class Curve:
         syncs_per_s = median(step.utilization.syncs_per_s for step in self.peak_steps)
         return self.setup.replicas * self.peak_per_s / syncs_per_s if syncs_per_s else None
 
+    @property
+    def calls_by_shard(self) -> Counter[int]:
+        """The calls that each data shard received at the peak. Idle shards are included."""
+        calls: Counter[int] = Counter()
+        for step in self.peak_steps:
+            calls.update({shard: load.calls for shard, load in step.utilization.shards.items()})
+        return calls
+
+    @property
+    def shards(self) -> dict[int, ShardLoad]:
+        """Each data shard as it was last seen at the peak."""
+        return {shard: load for step in self.peak_steps for shard, load in step.utilization.shards.items()}
+
+    @property
+    def calls_per_entry(self) -> float | None:
+        """How many calls shared a log entry at the peak, and with it the work of replicating one."""
+        entries = sum(load.entries for step in self.peak_steps for load in step.utilization.shards.values())
+        return self.calls_by_shard.total() / entries if entries else None
+
     def _first_step_from(self, factor: float) -> Step | None:
         return next((step for step in self.steps if step.offered_per_s >= factor * self.peak_per_s), None)
 
     @property
     def saturated(self) -> Step | None:
-        """The lowest step that offered clearly more than the peak. The limit is read from it."""
-        return self._first_step_from(SATURATED_FACTOR)
+        """The lowest step that offered clearly more than the peak, or else a closed loop. It shows the limit."""
+        closed_loops = (step for step in self.rounds if step.offered_per_s == UNLIMITED)
+        return self._first_step_from(SATURATED_FACTOR) or next(closed_loops, None)
 
     @property
     def overloaded(self) -> Step | None:

@@ -232,7 +232,7 @@ def find_limit(curve: Curve, *, is_built_in: bool) -> Limit:
     """Return what limited the curve. `is_built_in` is False for a workload file."""
     if curve.saturated is None:
         return Limit(Resource.UNKNOWN, "The limit is unknown, because no step saturated the cluster.")
-    steps = [*(step for step in curve.rounds if not step.is_sustained), curve.saturated]
+    steps = [*(step for step in curve.rounds if not step.is_sustained and step is not curve.saturated), curve.saturated]
     limits = [_find_step_limit(curve, step, is_built_in=is_built_in) for step in steps]
     resource = mode(limit.resource for limit in limits)
     return next(limit for limit in limits if limit.resource is resource)

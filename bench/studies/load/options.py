@@ -15,6 +15,7 @@ from tenfold.bench.harness.options import BYTES, COUNT, parse_integers
 from tenfold.bench.studies.load.workload_file import FileLoad
 from tenfold.chaos.selftest.workloads.registry import is_workload_file
 from tenfold.client.kv import Consistency
+from tenfold.client.stream.topics import PARTITIONS_MAX
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.limits import MIB
 
@@ -59,6 +60,16 @@ ConsistencyOption = Annotated[
     str | None,
     typer.Option("--consistency", help="Read keys at this level: linearizable (the default), lease or stale."),
 ]
+Partitions = Annotated[
+    str | None,
+    typer.Option(
+        "--partitions", help="Give each queue, or the topic, this many partitions. Default: 1, for stream 12."
+    ),
+]
+InMemory = Annotated[
+    bool,
+    typer.Option("--in-memory", help="With --workload cache, use the in-memory database instead of the durable one."),
+]
 
 
 class WorkloadOptions(NamedTuple):
@@ -70,6 +81,8 @@ class WorkloadOptions(NamedTuple):
     keys: str | None = None
     distribution: str | None = None
     consistency: str | None = None
+    partitions: str | None = None
+    in_memory: bool | None = None
 
 
 def refuse_options(options: Mapping[str, object], reason: str) -> None:
@@ -91,6 +104,10 @@ def parse_load(workload: str, options: WorkloadOptions) -> Load | FileLoad:
     kind = WORKLOADS[service]
     if service != "kv":
         refuse_options({"mix": options.mix, "consistency": options.consistency}, "applies only to --workload kv")
+    if service not in ("queue", "stream"):
+        refuse_options({"partitions": options.partitions}, "applies only to --workload queue or stream")
+    if service != "cache":
+        refuse_options({"in_memory": options.in_memory}, "applies only to --workload cache")
     if not kind.value_bytes_max:
         refuse_options({"value_size": options.value_size}, f"does not apply to --workload {service}")
     mix = kind.default_mix if options.mix is None else MIXES[_parse_name("--mix", options.mix, MIXES)]
@@ -114,6 +131,8 @@ def parse_load(workload: str, options: WorkloadOptions) -> Load | FileLoad:
         value_bytes=size,
         distribution=Distribution(distribution),
         consistency=cast("Consistency", _parse_name("--consistency", consistency, get_args(Consistency))),
+        partitions=_parse_integer("--partitions", options.partitions, COUNT, PARTITIONS_MAX) or kind.default_partitions,
+        is_in_memory=bool(options.in_memory),
     )
 
 

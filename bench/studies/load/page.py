@@ -43,8 +43,7 @@ def write_page(path: Path, results: Results) -> None:
         *(_render_capacity(page, results, comparison) for comparison in results.comparisons),
         _render_limits(results),
         _render_zones(results),
-        latency,
-        _render_overload(page, results),
+        *([latency, _render_overload(page, results)] if results.has_curves else []),
         _render_steps(results),
     ]
     page.write(path, _build_heading(results), sections)

@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from statistics import fmean, median
 
-from tenfold.bench.harness.drivers.workloads import WORKLOADS, Load, Workload
+from tenfold.bench.harness.drivers.workloads import WORKLOADS, Load
 from tenfold.bench.harness.load import default_warmup_s
 from tenfold.bench.studies.load.costs import attribute_costs
 from tenfold.bench.studies.load.curve import UNLIMITED, Curve, Step, summarize_step
@@ -46,7 +46,11 @@ LEAD_S = 0.1
 GIVE_UP_S = DEFAULT.deadline_ms_default / 1000 + 2
 """A request that has not ended this long after its step is cancelled. Most reach their own deadline before."""
 FIRST_REQUESTS_WINDOWS = 10
-"""Separate clients get at most this many windows to open their sessions."""
+FIRST_REQUESTS_S_PER_CONNECTION = 0.02
+"""Separate clients get this many windows to open their sessions, and this much more for each client and node. A session
+that is opened only in a round would lower the peak, and most of all that of the largest cluster."""
+FILE_WARM_UPS_PER_SHARD = 4
+"""If a workload file chooses random keys, this many steps open 98% of a client's sessions."""
 PROBE_S = 0.4
 BUSY_CLIENTS_WINDOWS = 2
 """While all separate clients are busy, their replies come in bursts. A window is then this many times as long."""
@@ -84,10 +88,14 @@ class Ramp:
 
     async def calibrate(self) -> None:
         """Let separate clients open their sessions, and measure the latency of single requests."""
-        if self.curve.setup.clients:
-            end = time.perf_counter() + FIRST_REQUESTS_WINDOWS * self.seconds
-            kind = Workload if isinstance(self.load, FileLoad) else WORKLOADS[self.load.service]
-            count = kind.warm_ups_per_shard * self.cluster.settings.shards
+        if clients := self.curve.setup.clients:
+            connecting_s = FIRST_REQUESTS_S_PER_CONNECTION * clients * self.curve.setup.nodes
+            end = time.perf_counter() + FIRST_REQUESTS_WINDOWS * self.seconds + connecting_s
+            shards = self.cluster.settings.shards
+            if isinstance(self.load, FileLoad):
+                count = FILE_WARM_UPS_PER_SHARD * shards
+            else:
+                count = WORKLOADS[self.load.service].count_warm_ups(self.load, shards)
             await self.generators.repeat(Repeat(Purpose.WARM_UP, end, end + GIVE_UP_S, count))
         async with limit_cpu(self.cluster, self.node_client, self.curve.setup.node_cpu):
             self.latency_s = await self._time_single_requests()

@@ -12,6 +12,7 @@ from statistics import fmean
 
 import msgspec
 
+from tenfold.bench.harness.drivers.workloads import Load
 from tenfold.bench.harness.text import format_ms
 from tenfold.bench.studies.load.advice import advise
 from tenfold.bench.studies.load.capacity import Capacity, Comparison, Sizing, compare, format_rate, size_clusters
@@ -19,6 +20,7 @@ from tenfold.bench.studies.load.costs import median_costs
 from tenfold.bench.studies.load.curve import Curve, Setup, Step
 from tenfold.bench.studies.load.limits import find_limit
 from tenfold.bench.studies.load.plot import CapacityChart
+from tenfold.bench.studies.load.spread import advise_spreading, find_few_shards
 from tenfold.bench.studies.load.zones import REQUESTS, TOLERANCE_MS, TOLERANCE_SHARE, Placement, ZoneLatency
 from tenfold.client.cli.output import render_table
 from tenfold.cluster.formats.counts import format_count
@@ -70,22 +72,21 @@ def has_collapsed(curve: Curve) -> bool:
 
 @dataclass(frozen=True)
 class Results:
-    """`workload` is the load in words. `is_built_in` is False for a workload file."""
+    """`workload` is the load in words. `load` has its settings, and is None for a workload file."""
 
     workload: str
-    is_built_in: bool
+    load: Load | None
     curves: Sequence[Curve]
     placements: Sequence[Placement] = ()
-    logged_share: float = 1.0
-    """The share of the requests that write to the log."""
     target_per_s: float | None = None
-    options: Mapping[str, str] = field(default_factory=dict)
+    options: Mapping[str, str | None] = field(default_factory=dict)
     """What the user has passed to the command."""
 
     @cached_property
     def capacities(self) -> list[Capacity]:
+        logged_share = self.load.logged_share if self.load else 1.0
         return [
-            Capacity(curve, find_limit(curve, is_built_in=self.is_built_in), self.logged_share) for curve in self.curves
+            Capacity(curve, find_limit(curve, is_built_in=self.load is not None), logged_share) for curve in self.curves
         ]
 
     @cached_property
@@ -101,12 +102,19 @@ class Results:
         """The workload, the clients and the size of the nodes, in sentences."""
         setup = self.curves[0].setup
         clients = f", from {format_count(setup.clients, 'separate client')}" if setup.clients else ""
+        if setup.clients_per_node:
+            clients = f", from {format_count(setup.clients_per_node, 'separate client')} for each node"
         share = f" Each node has {100 * setup.node_cpu:g}% of a core." if setup.node_cpu else ""
         return f"Workload: {self.workload}{clients}.{share}"
 
     @property
     def charts(self) -> list[CapacityChart]:
         return [CapacityChart.of(comparison, self.conditions) for comparison in self.comparisons]
+
+    @property
+    def has_curves(self) -> bool:
+        """Whether several rates were offered, which `--peak-only` prevents."""
+        return any(len(curve.steps) > 1 for curve in self.curves)
 
     @cached_property
     def common_rate(self) -> float:
@@ -120,7 +128,18 @@ class Results:
         answers = [sizing.summary for sizing in self.sizings]
         answers += [f"{group.title}: {group.conclusion}." for group in self.comparisons if group.conclusion]
         largest = max(self.capacities, key=lambda member: member.curve.setup.nodes)
-        return list(filter(None, [self.warn_about_host(), *answers, largest.explain_hot_shard()]))
+        return list(filter(None, [self.warn_about_host(), *answers, self._explain_spread(largest)]))
+
+    def _explain_spread(self, capacity: Capacity) -> str:
+        """Return whether the load was in few shards or had a hot one, and what would spread it. Otherwise return ""."""
+        nodes, shards = capacity.curve.setup.nodes, len(capacity.curve.shards)
+        spread = find_few_shards(capacity.curve)
+        sentences = [spread.describe(nodes) if spread else "", capacity.explain_hot_shard()]
+        if capacity.hot_shard or (spread and spread.used_shards < shards):
+            sentences.append(advise_spreading(self.load, shards))
+        if spread and shards < nodes:
+            sentences.append(f"Every node can lead a shard only in a cluster with at least --shards {nodes}.")
+        return " ".join(filter(None, sentences))
 
     def warn_about_host(self) -> str:
         """A node that shares its core does less in the same CPU time, so even small nodes need a quiet host."""
@@ -254,7 +273,7 @@ class Results:
         }
 
     def _curve_document(self, capacity: Capacity, comparison: Comparison) -> dict[str, object]:
-        curve, hot_shard = capacity.curve, capacity.hot_shard
+        curve, hot_shard, spread = capacity.curve, capacity.hot_shard, find_few_shards(capacity.curve)
         leader_us, follower_us = median_costs(curve.probes) or (None, None)
         figures = {
             "ideal_per_s": comparison.ideal_per_s(capacity),
@@ -263,16 +282,20 @@ class Results:
             "leader_cpu_us": leader_us,
             "follower_cpu_us": follower_us,
             "requests_per_sync": curve.requests_per_sync,
+            "calls_per_entry": curve.calls_per_entry,
+            "generator_cpu": fmean(step.utilization.to_document()["generator_cpu"] for step in curve.peak_steps),
         }
         return {
             "nodes": curve.setup.nodes,
             "replicas": curve.setup.replicas,
+            "clients": curve.setup.clients,
             "peak_per_s": round(curve.peak_per_s, 2),
             "is_lower_bound": capacity.is_lower_bound,
             "limit": capacity.limit.resource.value,
             **{name: figure and round(figure, 3) for name, figure in figures.items()},
             "cpu_by_node": {node: round(share, 4) for node, share in curve.cpu_by_node.items()},
             "hot_shard": hot_shard._asdict() if hot_shard else None,
+            "few_shards": spread._asdict() if spread else None,
             "elections": curve.elections,
             "summary": f"{self.describe(capacity)} {comparison.explain(capacity)}".rstrip(),
             "rounds_per_s": [round(step.served_per_s, 2) for step in curve.rounds],

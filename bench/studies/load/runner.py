@@ -56,6 +56,12 @@ class Plan:
     node_cpu: float | None
     is_temporary: bool
     """Only a temporary cluster has its leaders moved and its nodes killed. Any other has the data removed."""
+    clients_per_node: int | None = None
+    is_peak_only: bool = False
+
+    def count_clients(self, nodes: int) -> int | None:
+        """Return the number of separate clients for a cluster, or None if each generator merges its requests."""
+        return self.clients_per_node * nodes if self.clients_per_node else self.clients
 
 
 async def measure_clusters(clusters: Sequence[ClusterHandle], plan: Plan) -> tuple[list[Curve], list[Placement]]:
@@ -72,7 +78,7 @@ async def measure_clusters(clusters: Sequence[ClusterHandle], plan: Plan) -> tup
             watched = [await ramp.find_processes() for ramp in ramps]
             for ramp in ramps:
                 ramp.run_pids = [pid for side in watched for pid in (*side.node_pids.values(), *side.generator_pids)]
-        await measure_in_turns(ramps, plan.rounds)
+        await measure_in_turns(ramps, plan.rounds, is_peak_only=plan.is_peak_only)
     return [ramp.curve for ramp in ramps], placements
 
 
@@ -118,24 +124,29 @@ def _zone_keys(load: Load | FileLoad) -> Load:
 async def _start_ramp(cluster: ClusterHandle, client: Client, plan: Plan, stack: AsyncExitStack) -> Ramp:
     nodes = len(cluster.nodes)
     replicas = min(nodes, cluster.settings.replication_factor)
-    setup = Setup(nodes, replicas, plan.node_cpu, plan.clients, is_remote=not cluster.is_local)
+    clients = plan.count_clients(nodes)
+    setup = Setup(nodes, replicas, plan.node_cpu, clients, plan.clients_per_node, is_remote=not cluster.is_local)
     note(f"bench: {setup.describe()}: connecting the clients")
     node_client = NodeClient(cluster.dial)
     stack.push_async_callback(node_client.close)
-    start = Start(Location.of(cluster), cluster.settings.shards, plan.load, plan.zone, plan.clients, plan.generators)
+    generator_count = min(plan.generators, clients or plan.generators)
+    start = Start(Location.of(cluster), cluster.settings.shards, plan.load, plan.zone, clients, generator_count)
     generators = await stack.enter_async_context(start_generators(start))
     ramp = Ramp(Curve(setup), cluster, node_client, client, generators, plan.load, plan.seconds)
     await ramp.calibrate()
     return ramp
 
 
-async def measure_in_turns(ramps: Sequence[Ramp], rounds: int) -> None:
-    """Complete the curves of calibrated ramps. All begin at the same rate, at which their latencies can be compared."""
+async def measure_in_turns(ramps: Sequence[Ramp], rounds: int, *, is_peak_only: bool = False) -> None:
+    """Complete the curves of calibrated ramps. All begin at the same rate, at which their latencies can be compared.
+
+    With `is_peak_only`, which needs separate clients, that rate is the only step besides the rounds.
+    """
     first_terms = [await ramp.read_terms() for ramp in ramps]
     if ramps[0].curve.setup.clients:
         await _add_rounds(ramps, rounds)
         first_rate = FIRST_PEAK_SHARE * min(ramp.curve.peak_per_s or 1 / ramp.latency_s for ramp in ramps)
-        await _add_steps(ramps, first_rate)
+        await _add_steps(ramps, first_rate, is_first_only=is_peak_only)
     else:
         first_rate = FIRST_RATE_SHARE / max(ramp.latency_s for ramp in ramps)
         await _add_steps(ramps, first_rate)
@@ -157,9 +168,11 @@ async def _add_rounds(ramps: Sequence[Ramp], rounds: int) -> None:
                 await ramp.probe()
 
 
-async def _add_steps(ramps: Sequence[Ramp], first_rate: float) -> None:
+async def _add_steps(ramps: Sequence[Ramp], first_rate: float, *, is_first_only: bool = False) -> None:
     def choose_rate(curve: Curve) -> float | None:
-        return curve.next_rate() if curve.steps else rate_at_least(first_rate)
+        if not curve.steps:
+            return rate_at_least(first_rate)
+        return None if is_first_only else curve.next_rate()
 
     while turns := [(ramp, rate) for ramp in ramps if (rate := choose_rate(ramp.curve))]:
         for ramp, rate in turns:

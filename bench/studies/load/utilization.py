@@ -50,6 +50,8 @@ class ShardLoad(NamedTuple):
     leader: str
     followers: Sequence[str]
     calls: int
+    entries: int = 0
+    """The log entries that it committed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,7 +183,8 @@ def _measure_shards(first: _Statuses, last: _Statuses) -> dict[int, ShardLoad]:
         shard: ShardLoad(
             leader,
             followers=[node for node in holders[shard] if node != leader],
-            calls=max(calls[shard], entries[leader, shard]),  # The cache's writes show only as log entries.
+            calls=max(calls[shard], entries[leader, shard]),  # The writes of Redis clients show only as log entries.
+            entries=entries[leader, shard],
         )
         for shard, leader in current_leaders(last.replies.values()).items()
         if shard != META_SHARD

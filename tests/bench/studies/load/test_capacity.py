@@ -8,12 +8,13 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from tenfold.bench.harness.drivers.workloads import Keys, default_load
+from tenfold.bench.harness.drivers.workloads import CachedKeys, Keys, default_load
 from tenfold.bench.harness.load import through_idle_client
 from tenfold.bench.studies.load import plot
 from tenfold.bench.studies.load.clusters import ClusterOptions, plan_clusters
 from tenfold.bench.studies.load.costs import RoleCosts, attribute_costs
 from tenfold.bench.studies.load.curve import UNLIMITED, Curve, Setup
+from tenfold.bench.studies.load.options import WorkloadOptions, parse_load
 from tenfold.bench.studies.load.results import Results
 from tenfold.bench.studies.load.runner import measure_in_turns
 from tenfold.bench.studies.load.utilization import LoopTime, ShardLoad
@@ -23,18 +24,20 @@ from tenfold.cluster.ring.ring import shard_of
 from tests.bench.studies.load.model import QUIET, step
 
 
-def small(nodes, replicas, peak, cpu=0.1, calls=(100,) * 12, others=1, **use):
+def small(nodes, replicas, peak, cpu=0.1, calls=(100,) * 12, others=1, entries=0, per_node=None, **use):
     """Return a curve of small nodes, whose rounds are within 5% of `peak`."""
+    clients = per_node * nodes if per_node else 96
     processes = {f"n{number + 1}": cpu * others for number in range(nodes)} | {"n1": cpu}
-    shards = {shard: ShardLoad("n1", ["n2"], count) for shard, count in enumerate(calls, 1)}
+    shards = {shard: ShardLoad("n1", ["n2"], count, entries) for shard, count in enumerate(calls, 1)}
     use = replace(QUIET, processes=processes, shards=shards, **use)
     steps = [step(10, 10), step(2 * peak, peak, use, backlog=500)]
-    rounds = [step(UNLIMITED, factor * peak, use, backlog=96) for factor in (0.95, 1, 1.05)]
-    return Curve(Setup(nodes, replicas, 0.1, 96), steps, rounds)
+    rounds = [step(UNLIMITED, factor * peak, use, backlog=clients) for factor in (0.95, 1, 1.05)]
+    return Curve(Setup(nodes, replicas, 0.1, clients, per_node), steps, rounds)
 
 
-def report(*curves, **settings):
-    return Results("puts", True, curves, **settings).to_document()
+def report(*curves, service="kv", workload=None, **settings):
+    load = parse_load(service, workload or WorkloadOptions(reads="0%"))
+    return Results("puts", load, curves, **settings).to_document()
 
 
 class DriftingRamp:
@@ -86,7 +89,7 @@ async def test_each_client_has_one_request_at_a_time():
 async def test_the_warm_up_of_keys_writes_once_to_each_shard():
     client = AsyncMock()
     warm_up = Keys(client, default_load("kv")).plan_warm_up(shards=12)
-    for _ in range(12 * Keys.warm_ups_per_shard):
+    for _ in range(Keys.count_warm_ups(default_load("kv"), 12)):
         await warm_up()
     assert sorted(shard_of(call.args[0].encode(), 12) for call in client.kv.put.await_args_list) == [*range(1, 13)]
 
@@ -132,7 +135,10 @@ def test_the_chart_of_two_runs_states_both_trends(tmp_path, monkeypatch):
 
 
 def test_ideally_reads_cost_no_further_replica():
-    assert report(small(6, 1, 900), small(6, 5, 500), logged_share=0.5)["curves"][1]["ideal_per_s"] == 300
+    assert (
+        report(small(6, 1, 900), small(6, 5, 500), workload=WorkloadOptions(reads="50%"))["curves"][1]["ideal_per_s"]
+        == 300
+    )
 
 
 @pytest.mark.parametrize(
@@ -198,3 +204,74 @@ def test_the_largest_cluster_must_fit_the_host(monkeypatch):
     assert len(plan_clusters(options, "")) == 4
     with pytest.raises(InvalidArgument, match="12 nodes at most 12%"):
         plan_clusters(options._replace(node_cpu="13%"), "")
+
+
+async def test_the_peak_alone_takes_the_rounds_and_one_step():
+    turns = []
+    await measure_in_turns([DriftingRamp(Setup(3, 3, clients=96), 300, turns)], rounds=3, is_peak_only=True)
+    assert len(turns) == 4
+    curve = small(3, 3, 200)
+    del curve.steps[1:]
+    (document,) = report(curve)["curves"]
+    assert (document["limit"], document["is_lower_bound"], document["overload_share"]) == ("node-cpu", False, None)
+
+
+@pytest.mark.parametrize(("peak", "is_noise"), [(840, True), (1000, False)])
+def test_any_gain_of_growing_clients_above_the_ideal_is_explained(peak, is_noise):
+    document = report(small(3, 3, 200, entries=50, per_node=16), small(12, 3, peak, entries=20, per_node=16))
+    few, many = (curve["summary"] for curve in document["curves"])
+    assert "ideal" not in few and "5.0 calls for each log entry instead of 2.0" in many
+    assert "192 clients to fill their batches instead of 48" in many and ("within the range" in many) == is_noise
+    assert "16 separate clients for each node" in document["charts"][0]["conditions"]
+
+
+def test_growing_clients_are_not_blamed_for_smaller_batches():
+    _, curve = report(small(3, 3, 200, entries=20, per_node=16), small(12, 3, 400, entries=50, per_node=16))["curves"]
+    assert "Batches were smaller" in curve["summary"] and "--clients" not in curve["summary"]
+
+
+@pytest.mark.parametrize(
+    ("use", "advice"),
+    [({}, "85 --peak-only"), ({"generators": [LoopTime(0.95, 0)]}, "32 --peak-only --nodes 12 --node-cpu 5%")],
+)
+def test_the_advised_command_keeps_growing_clients_within_their_limit(use, advice):
+    options = {"--clients-per-node": "32", "--peak-only": None}
+    document = report(small(12, 3, 300, cpu=0.06, per_node=32, **use), options=options)
+    assert document["advice"].endswith(f"tenfold bench load --clients-per-node {advice}")
+
+
+@pytest.mark.parametrize(
+    ("service", "keys", "used", "remedy"),
+    [
+        ("queue", None, 1, "--partitions 12"),
+        ("cache", None, 1, "--in-memory"),
+        ("blob", None, 1, "More buckets"),
+        ("stream", None, 8, "raise --partitions"),
+        ("stream", "2", 2, "raise --keys"),
+        ("lock", "3", 3, "raise --keys"),
+    ],
+)
+def test_a_load_in_few_shards_is_reported_with_its_remedy(service, keys, used, remedy):
+    curve = small(12, 3, 200, calls=[900] * used + [1] * (12 - used))
+    (answer,) = report(curve, service=service, workload=WorkloadOptions(keys=keys))["answers"]
+    assert f"lives in {used} of 12 shards" in answer and remedy in answer
+
+
+@pytest.mark.parametrize("calls", [[100] * 12, [1] * 10 + [0] * 2, [0] * 12])
+def test_few_shards_are_not_claimed_without_evidence(calls):
+    assert not report(small(12, 3, 200, calls=calls), service="queue")["answers"]
+
+
+def test_fewer_shards_than_nodes_are_reported():
+    (answer,) = report(small(12, 3, 200, calls=[100] * 4))["answers"]
+    assert "--shards 12" in answer and "--keys" not in answer
+
+
+async def test_the_in_memory_cache_is_not_replicated_and_is_refused_on_a_running_cluster():
+    client, load = AsyncMock(), parse_load("cache", WorkloadOptions(in_memory=True))
+    workload = CachedKeys(client, load)
+    await workload.plan_warm_up(12)()
+    assert client.cache.put.await_args.kwargs == client.cache.get.await_args.kwargs == {"db": 15}
+    assert load.logged_share == 0
+    with pytest.raises(InvalidArgument, match="--in-memory"):
+        await workload.require_harmless()

@@ -11,7 +11,7 @@ import pytest
 
 from tenfold import compose
 from tenfold.bench.harness.drivers.distributions import Distribution, create_chooser
-from tenfold.bench.harness.drivers.workloads import WORKLOADS
+from tenfold.bench.harness.drivers.workloads import WORKLOADS, default_load
 from tenfold.bench.harness.load import Sample, record_open_loop
 from tenfold.bench.harness.ratios import Figure
 from tenfold.bench.studies.load import command
@@ -43,7 +43,10 @@ def test_the_rate_rises_to_twice_the_capacity_in_few_steps(capacity):
 def test_a_collapse_is_measured_against_the_peak_between_two_doublings():
     curve = search(lambda rate: rate if rate <= 5000 else 3000)
     assert (curve.peak_per_s, curve.overload_share) == (5000, 0.6)
-    assert "it serves only 60% of its peak" in Results("puts", True, [curve]).to_document()["curves"][0]["summary"]
+    assert (
+        "it serves only 60% of its peak"
+        in Results("puts", default_load("kv"), [curve]).to_document()["curves"][0]["summary"]
+    )
 
 
 def test_one_stalled_step_does_not_end_a_curve():
@@ -54,7 +57,8 @@ def test_a_cluster_that_serves_nothing_ends_the_curve():
     curve = search(lambda rate: 0)
     assert (
         len(curve.steps) == 1
-        and "No request was served" in Results("puts", True, [curve]).to_document()["curves"][0]["summary"]
+        and "No request was served"
+        in Results("puts", default_load("kv"), [curve]).to_document()["curves"][0]["summary"]
     )
 
 
@@ -195,6 +199,14 @@ def bench(tmp_path):
         "--nodes 3 --address nonsense",
         "--address nonsense --dir somewhere",
         "--generators 3 --clients 2",
+        "--generators 4 --clients-per-node 1 --nodes 3,6",
+        "--clients-per-node 4 --clients 12",
+        "--clients-per-node 100 --nodes 3,12",
+        "--peak-only",
+        "--partitions 2",
+        "--partitions 13 --workload queue",
+        "--partitions 0 --workload stream",
+        "--in-memory --workload lock",
         "--replicas 3 --dir somewhere",
         "--leaders eu --dir somewhere",
         "--leaders ap --zones us,eu",
@@ -265,6 +277,28 @@ async def use_and_remove(service, mix):
         assert await list_everything() == before
 
 
+@pytest.mark.long
+@pytest.mark.parametrize(("service", "partitions"), [("lock", None), ("queue", "4"), ("stream", "100")])
+def test_the_warm_up_of_a_new_client_writes_to_every_shard(service, partitions):
+    with asyncio.Runner(loop_factory=lambda: SimLoop(1, permute=False)) as runner:
+        runner.run(warm_up_new_client(service, partitions))
+
+
+async def warm_up_new_client(service, partitions):
+    def count_calls():
+        return sum((Counter({row.shard: row.requests for row in node.status().replicas}) for node in nodes), Counter())
+
+    load = parse_load(service, WorkloadOptions(reads="0%", partitions=partitions))
+    async with ClusterWorld(shards=4) as world, world.client() as owner, world.client() as client:
+        nodes = world.nodes.values()
+        await WORKLOADS[service](owner, load).prepare()
+        workload, before = WORKLOADS[service](client, load), count_calls()
+        warm_up = workload.plan_warm_up(4)
+        for _ in range(workload.count_warm_ups(load, 4)):
+            await warm_up()
+        assert (count_calls() - before).keys() >= {1, 2, 3, 4}
+
+
 async def test_overlapping_steps_of_a_file_are_different_clients(tmp_path, capsys):
     path = tmp_path / "steps.py"
     path.write_text("print('loaded')\nasync def step(client, history):\n    await client(history.client)\n")
@@ -308,7 +342,7 @@ def place_leaders(*medians_ms):
 
 def test_a_latency_is_counted_as_within_only_near_its_minimum():
     summary = Results(
-        "puts", True, [search(lambda rate: min(rate, 500))], place_leaders(96, 97, 50, 5)
+        "puts", default_load("kv"), [search(lambda rate: min(rate, 500))], place_leaders(96, 97, 50, 5)
     ).render_summary()
     assert "97.0 ms (80)" in summary and "2 of 4 median" in " ".join(summary.split())
     assert "us down: a shard loses its majority" in summary
@@ -323,7 +357,7 @@ def test_two_runs_are_kept_and_compared(bench, tmp_path, monkeypatch, capsys):
         (tmp_path / name).mkdir()
         curves = [search(lambda rate, most=capacity: min(rate, most))]
         zones = place_leaders(80_000 / capacity, 81, 71, 2)
-        command.write_report(Output(json_wanted=True), tmp_path / name, Results("<b>.py", False, curves, zones))
+        command.write_report(Output(json_wanted=True), tmp_path / name, Results("<b>.py", None, curves, zones))
         point = json.loads(capsys.readouterr().out)["points"][0]
         assert point.items() >= {"replicas": 3, "offered_per_s": 100, "served_per_s": 100, "p99_ms": 9}.items()
     page = (tmp_path / "a" / "load.html").read_text()
