@@ -67,6 +67,8 @@ class Witness(NamedTuple):
     """When the violation was observed. By default, when the last operation ended."""
     service: str = ""
     """For a guarantee of the cluster: the core service in whose code or state it was broken, if that is known."""
+    program: str = ""
+    """All calls that led to it, as Python. The story is then an excerpt of this program."""
 
     def with_prefix(self, prefix: str) -> Witness:
         return self._replace(text=f"{prefix}: {self.text}")
