@@ -24,6 +24,9 @@ FULL_DURATION_S = 15.0
 """A shorter run has fewer sequences, so that their last round does not dominate its time."""
 RATE_SHARE_MIN = 0.5
 """So has a run with a low `--rate`, down to this share."""
+LANES_AMONG_MANY_WORKLOADS = 16
+TURNS_AMONG_MANY_WORKLOADS = 4
+"""Many workloads run at low rates. The sequences of each service get the time that this saves."""
 
 
 def _obstacle(options: Options) -> str:
@@ -58,9 +61,12 @@ def create_sequences(
     conditions = Conditions(has_clock_faults=options.has_effect(Effect.SKEWS_CLOCK))
     rate_share = max(RATE_SHARE_MIN, (options.rate or RATE_PER_S) / RATE_PER_S)
     intensity = min(1.0, options.duration_s / FULL_DURATION_S, rate_share)
+    plan = Plan(load_tables(options.workloads), options.seed, conditions, intensity)
+    if options.has_many_workloads and options.duration_s >= FULL_DURATION_S:
+        plan = plan._replace(lanes_min=LANES_AMONG_MANY_WORKLOADS, turns=TURNS_AMONG_MANY_WORKLOADS)
     return SequenceRunner(
         context.recorder,
-        Plan(load_tables(options.workloads), options.seed, conditions, intensity),
+        plan,
         Access(new_client, variables=cluster.env()),
         Access(partial(create_client, twin, deadline_s=CALL_DEADLINE_S, zone=""), variables=twin.env()),
         _fault_counter(context.recorder),

@@ -1,57 +1,119 @@
-"""Draws the steps of a sequence.
+"""Draws the steps of a sequence, one at a time, so that each can follow from the faults that came before it.
 
-A *round* is the steps between two faults. Each sequence enables a random subset of its table's operations, and some
-rounds only drain. Otherwise objects would rarely be empty or large (Groce et al., "Swarm Testing", ISSTA 2012).
+A *round* is the steps between two waits for a fault. Each sequence enables a random subset of its table's operations,
+and some rounds only drain. Otherwise objects would rarely be empty or large (Groce et al., "Swarm Testing", ISSTA
+2012). Of a few candidates for each step, the one with the rarest order wins; see `orders.py`.
+
+A node recognises a retry by state that no read returns. A sequence therefore retries its writes whenever that state may
+have been lost: after a fault, and after steps that have removed data.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from typing import NamedTuple
 
 from tenfold.chaos.selftest.sequences.dice import Dice
-from tenfold.chaos.selftest.sequences.steps import Loss, Step
+from tenfold.chaos.selftest.sequences.orders import FAULT, Order, OrderCounts, orders_of_repetition, orders_of_step
+from tenfold.chaos.selftest.sequences.steps import RETRY, Loss, Step
 from tenfold.chaos.selftest.sequences.table import Operation, Role, Table
 
 ENABLED_SHARES = (0.25, 0.5, 1.0)
 STEPS_PER_ROUND = (2, 12)
+LAST_DRAINING_STEPS = 3
 DRAINING_SHARE = 0.2
 RESTING_SHARE = 0.1
 """The share of rounds without a step, so that a state meets several faults."""
+CANDIDATES = 3
+"""More would override the weights, which keep the operations rare that delete everything."""
 REPEATED_SHARE = 0.1
-"""The share of steps that repeat an earlier one on both sides."""
+"""The share of candidates that repeat an earlier write on both sides."""
 LOSS_SHARE = 0.08
+LOSS_IN_FAULT_SHARE = 0.4
+"""The share of rounds whose last reply is held back until the next fault, so that a new leader gets the retry."""
+RETRY_AFTER_DRAINING_SHARE = 0.3
 
 
-def draw_rounds(table: type[Table], dice: Dice) -> Iterator[list[Step]]:
-    """Yield the rounds of one sequence, without end."""
-    by_name = table.operations()
-    possible = [operation for operation in by_name.values() if operation.is_possible(dice.conditions)]
-    draining = [operation for operation in possible if operation.role is Role.DRAINS]
-    filler = _choose(dice, [operation for operation in possible if operation.role is Role.FILLS])
-    share = dice.choice(ENABLED_SHARES)
-    enabled = [operation for operation in possible if operation is filler or dice.random() < share]
-    earlier: list[Step] = []
+class Candidate(NamedTuple):
+    step: Step
+    orders: list[Order]
 
-    def draw_step(operation: Operation, loss: Loss) -> Step:
-        can_lose_reply = table.uses_native_requests and operation.role is not Role.READS
-        loses_reply = can_lose_reply and dice.random() < LOSS_SHARE
-        earlier.append(Step(operation.name, dice.arguments(operation.arguments)))
-        return Step(operation.name, earlier[-1].arguments, loss if loses_reply else Loss.NONE)
 
-    steps = [draw_step(operation, Loss.AT_ONCE) for operation in (*map(by_name.__getitem__, table.opening), filler)]
-    while True:
+class StepGenerator:
+    """The steps of one sequence. `can_retry` returns whether it has a write that `Table.retry` would repeat."""
+
+    def __init__(self, table: type[Table], dice: Dice, counts: OrderCounts, can_retry: Callable[[], bool]) -> None:
+        self._table = table
+        self._dice = dice
+        self._counts = counts
+        self._can_retry = can_retry
+        self._operations = table.operations()
+        possible = [operation for operation in self._operations.values() if operation.is_possible(dice.conditions)]
+        self._draining = [operation for operation in possible if operation.role is Role.DRAINS]
+        filler = self._choose([operation for operation in possible if operation.role is Role.FILLS])
+        share = dice.choice(ENABLED_SHARES)
+        self._enabled = [operation for operation in possible if operation is filler or dice.random() < share]
+        self._opening = [*(self._operations[name] for name in table.opening), filler]
+        self._trail: list[str] = []
+        self._writes: dict[int, Step] = {}  # by their position in the trail
+        self._is_retry_due = False
+
+    def note_fault(self) -> None:
+        self._is_retry_due = True
+        if FAULT not in self._trail[-1:]:
+            self._trail.append(FAULT)
+
+    def draw_round(self) -> Iterator[Step]:
+        """Yield the steps of the next round. Each must have run before the next is drawn."""
+        dice = self._dice
+        if not self._opening and dice.random() < RESTING_SHARE:
+            return
+        while self._opening:
+            yield self._draw([self._opening.pop(0)], self._draw_loss(is_last=False))
         only_drains = dice.random() < DRAINING_SHARE
         for remaining in reversed(range(dice.randint(*STEPS_PER_ROUND))):
-            if not only_drains and dice.random() < REPEATED_SHARE:
-                steps.append(dice.choice(earlier))
-            else:
-                operation = _choose(dice, draining if only_drains else enabled)
-                steps.append(draw_step(operation, Loss.AT_ONCE if remaining else Loss.IN_FAULT))
-        yield steps
-        steps = []
-        if dice.random() < RESTING_SHARE:
-            yield []
+            yield from self._retry_if_due()
+            loss = self._draw_loss(is_last=not remaining)
+            yield self._draw(self._draining if only_drains else self._enabled, loss, may_repeat=not only_drains)
 
+    def draw_ending(self) -> Iterator[Step]:
+        """Yield steps that remove data, each with a retry of the writes that have stored it."""
+        for _ in range(LAST_DRAINING_STEPS):
+            if self._can_retry():
+                yield self._draw(self._draining, Loss.NONE)
+                self._is_retry_due = True
+                yield from self._retry_if_due()
 
-def _choose(dice: Dice, operations: Sequence[Operation]) -> Operation:
-    return dice.choices(operations, [operation.weight for operation in operations])[0]
+    def _retry_if_due(self) -> Iterator[Step]:
+        is_due, self._is_retry_due = self._is_retry_due, False
+        if is_due and self._can_retry():
+            yield Step(RETRY)
+
+    def _draw_loss(self, *, is_last: bool) -> Loss:
+        loss, share = (Loss.IN_FAULT, LOSS_IN_FAULT_SHARE) if is_last else (Loss.AT_ONCE, LOSS_SHARE)
+        return loss if self._table.uses_native_requests and self._dice.random() < share else Loss.NONE
+
+    def _draw(self, operations: Sequence[Operation], loss: Loss, *, may_repeat: bool = False) -> Step:
+        candidates = [self._draw_candidate(operations, loss, may_repeat) for _ in range(CANDIDATES)]
+        step, orders = min(candidates, key=lambda candidate: self._counts.of_rarest(candidate.orders))
+        self._counts.add(orders)
+        role = self._operations[step.operation].role
+        if role is not Role.READS:
+            self._writes[len(self._trail)] = Step(step.operation, step.arguments)
+            self._trail.append(step.operation)
+        if role is Role.DRAINS and self._dice.random() < RETRY_AFTER_DRAINING_SHARE:
+            self._is_retry_due = True
+        return step
+
+    def _draw_candidate(self, operations: Sequence[Operation], loss: Loss, may_repeat: bool) -> Candidate:
+        dice = self._dice
+        if may_repeat and loss is Loss.NONE and dice.random() < REPEATED_SHARE:
+            position = dice.choice(list(self._writes))
+            return Candidate(self._writes[position], list(orders_of_repetition(self._trail, position)))
+        operation = self._choose(operations)
+        arguments = dice.arguments(operation.arguments)
+        step = Step(operation.name, arguments, Loss.NONE if operation.role is Role.READS else loss)
+        return Candidate(step, list(orders_of_step(self._trail, step)))
+
+    def _choose(self, operations: Sequence[Operation]) -> Operation:
+        return self._dice.choices(operations, [operation.weight for operation in operations])[0]

@@ -1,4 +1,4 @@
-"""Loses the replies to a client's writes, and sends those writes once more after other operations.
+"""Loses the replies to a client's writes, and sends those writes again after other operations.
 
 The client sees a broken connection after the commit, and retries by itself. The later copy stands for an attempt that
 the network has delayed. Neither may take effect again.
@@ -6,6 +6,7 @@ the network has delayed. Neither may take effect again.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
@@ -15,8 +16,9 @@ from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.ports import Channel, ChannelBroken
 from tenfold.proto.gen import node_pb2
 
-LOSSES_PER_CLIENT_MAX = 6
+LOSSES_PER_STEP_MAX = 6
 """Each loss costs a backoff, and an operation may consist of hundreds of writes."""
+COPIES_MAX = 6
 COPY_TIMEOUT_S = 1.0
 
 
@@ -24,11 +26,18 @@ class LostReplies:
     """The writes of one sequence whose replies were lost."""
 
     def __init__(self) -> None:
-        self._writes: list[node_pb2.SubRequest] = []
+        self.writes: deque[node_pb2.SubRequest] = deque(maxlen=COPIES_MAX)
+        self._lost: set[tuple[int, int]] = set()  # shards and sequence numbers
+        self._before_loss: Callable[[], Awaitable[object]] | None = None
 
-    def attach(self, client: Client, before_loss: Callable[[], Awaitable[object]]) -> None:
-        """Make a client that has not started yet lose the first reply to each of its first writes."""
-        lost: set[tuple[int, int]] = set()
+    def begin_step(self, before_loss: Callable[[], Awaitable[object]] | None) -> None:
+        """Lose the first reply to each of the next few writes. The first loss waits for `before_loss`."""
+        self._lost.clear()
+        self._before_loss = before_loss
+
+    def attach(self, client: Client) -> None:
+        """Choose the client that loses replies. It must not have started yet."""
+        lost = self._lost
 
         async def lose_reply(channel: Channel, request: node_pb2.CallRequest, timeout_s: float) -> node_pb2.CallReply:
             reply = await send_call(channel, request, timeout_s)
@@ -37,12 +46,12 @@ class LostReplies:
                 for part, answer in zip(request.requests, reply.replies, strict=True)
                 if part.mode == node_pb2.COMMAND and not answer.code and (part.shard, part.sequence) not in lost
             ]
-            if not committed or len(lost) >= LOSSES_PER_CLIENT_MAX:
+            if not committed or len(lost) >= LOSSES_PER_STEP_MAX:
                 return reply
-            if not lost:
-                await before_loss()
+            if not lost and self._before_loss:
+                await self._before_loss()
             lost.update((part.shard, part.sequence) for part in committed)
-            self._writes += committed
+            self.writes += committed
             raise ChannelBroken("the experiment has dropped this reply")
 
         intercept_calls(client, lambda: lose_reply)
@@ -50,9 +59,8 @@ class LostReplies:
     async def send_again(self, client: Client) -> None:
         """Send a copy of each write to its shard's present leader. As on a real network, it may not arrive."""
         router = client._router
-        writes, self._writes = self._writes, []
         with suppress(ChannelBroken, TenfoldError, TimeoutError):
-            for write in writes:
+            for write in list(self.writes):
                 request = node_pb2.CallRequest(
                     cluster_id=router.cluster_id, requests=[write], deadline_ms=int(1000 * COPY_TIMEOUT_S)
                 )

@@ -9,8 +9,9 @@ from __future__ import annotations
 import asyncio
 import itertools
 import math
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from random import Random
 from types import MappingProxyType
 from typing import NamedTuple
@@ -18,11 +19,13 @@ from typing import NamedTuple
 from tenfold.chaos.selftest.history import SEQUENCE, Recorder
 from tenfold.chaos.selftest.sequences.dice import Conditions, Dice
 from tenfold.chaos.selftest.sequences.failed_writes import FailedWrites
-from tenfold.chaos.selftest.sequences.generator import draw_rounds
+from tenfold.chaos.selftest.sequences.generator import StepGenerator
+from tenfold.chaos.selftest.sequences.orders import OrderCounts
 from tenfold.chaos.selftest.sequences.replies import Incomparable, NotServed
 from tenfold.chaos.selftest.sequences.sequence import Stage, TwinSequence
-from tenfold.chaos.selftest.sequences.steps import CONTENTS, REMOVE, Script, Step
+from tenfold.chaos.selftest.sequences.steps import CONTENTS, REMOVE, Loss, Script, Step
 from tenfold.chaos.selftest.sequences.table import VARIANTS, Side, Table
+from tenfold.chaos.selftest.sequences.turns import Turns
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, TaskStarter, run_together, start_task
 from tenfold.client.client import Client
 
@@ -30,7 +33,7 @@ ROUNDS = (3, 7)
 STEP_PAUSE_S_MAX = 0.2
 """Spreads a round over time, so that faults also hit requests in flight."""
 REST_S_MAX = 0.5
-"""After a step, a sequence rests for as long as the twin took, which leaves more of a busy host to the workloads."""
+"""A pause lasts at least as long as the twin's last step, which leaves more of a busy host to the workloads."""
 FAULT_WAIT_S = 4.0
 FAULT_POLL_S = 0.2
 READ_RETRY_S = 0.3
@@ -57,6 +60,15 @@ class Plan(NamedTuple):
     """Scales the number of lanes."""
     script: Script | None = None
     """Replaces the generated sequences."""
+    lanes_min: int = 0
+    """Each service has at least this many lanes."""
+    turns: int | None = None
+    """How many lanes of a service take a step at once. By default, all do."""
+
+    def count_lanes(self, table: type[Table]) -> int:
+        share = self.intensity / len({other.service for other in self.tables})
+        of_service = sum(other.sequences for other in self.tables if other.service == table.service)
+        return math.ceil(max(share * table.sequences, self.lanes_min * table.sequences / of_service))
 
 
 class SequenceRunner(BaseWorkload):
@@ -74,7 +86,9 @@ class SequenceRunner(BaseWorkload):
         )
         self._sides: list[Side] = []
         self._shared: dict[tuple[str, bool], object] = {}
-        self._alive: dict[TwinSequence, Iterator[list[Step]]] = {}  # with their remaining rounds
+        self._alive: dict[TwinSequence, StepGenerator | None] = {}  # A script has no generator.
+        turns = plan.turns or sum(map(plan.count_lanes, plan.tables))
+        self._turns = {table.service: Turns(turns) for table in plan.tables}
         self._failed_writes = FailedWrites(self._begin_again)
         self._highest_number = 0
         self._began_ns = 0
@@ -116,59 +130,87 @@ class SequenceRunner(BaseWorkload):
                 await work
 
     async def _run_lanes(self) -> None:
-        tables = self._plan.tables
-        share = self._plan.intensity / len({table.service for table in tables})
         lanes = []
-        for table in tables:
+        for table in self._plan.tables:
             numbers = itertools.count(1)
-            lanes += [self._run_lane(table, numbers) for _ in range(math.ceil(share * table.sequences))]
+            counts = OrderCounts()
+            lanes += [self._run_lane(table, numbers, counts) for _ in range(self._plan.count_lanes(table))]
         await run_together(lanes)
 
-    def _begin(self, table: type[Table], number: int, rounds: Iterator[list[Step]]) -> TwinSequence:
+    def _begin(self, table: type[Table], number: int) -> TwinSequence:
         cluster, twin = (table(side, number, self._shared[table.name, side.is_twin]) for side in self._sides)
         sequence = TwinSequence(self._stage, cluster, twin)
-        self._alive[sequence] = rounds
+        self._alive[sequence] = None
         self._highest_number = max(self._highest_number, number)
         return sequence
 
     def _begin_again(self, script: Script) -> TwinSequence:
         unused_number = (self._highest_number // VARIANTS + 1) * VARIANTS + script.number % VARIANTS
-        return self._begin(self._table_of(script), unused_number, iter(()))
+        return self._begin(self._table_of(script), unused_number)
 
     def _table_of(self, script: Script) -> type[Table]:
         return next(table for table in self._plan.tables if table.name == script.table)
 
-    async def _run_lane(self, table: type[Table], numbers: Iterator[int]) -> None:
+    async def _run_lane(self, table: type[Table], numbers: Iterator[int], counts: OrderCounts) -> None:
         for number in numbers:
             seed = f"{self._plan.seed}/{table.name}/{number}"
             pace = Random(f"{seed}/pace")
-            rounds = draw_rounds(table, Dice(seed, self._plan.conditions))
-            sequence = self._begin(table, number, rounds)
-            for steps in itertools.islice(rounds, pace.randint(*ROUNDS)):
-                await self._run_round(sequence, steps, pace)
-                if self.stopping.is_set():
-                    return
+            sequence = self._begin(table, number)
+            generator = StepGenerator(table, Dice(seed, self._plan.conditions), counts, sequence.can_retry)
+            self._alive[sequence] = generator
+            run_steps = partial(self._run_steps, sequence, generator, pace)
+            for _ in range(pace.randint(*ROUNDS)):
+                faults = sequence.faults_checked
+                last = await run_steps(generator.draw_round())
+                has_waited = last is not None and last.loss is Loss.IN_FAULT
+                if not has_waited and not sequence.has_ended:
+                    await self._wait_for_fault(faults)
+                if self._stage.count_faults() == faults:  # A fault brings a comparison of its own.
+                    await run_steps(iter([Step(CONTENTS)]))
+            await run_steps(itertools.chain(generator.draw_ending(), [Step(CONTENTS)]))
+            if self.stopping.is_set():
+                return
             await self._perform(sequence, Step(REMOVE))
             await sequence.close()
             del self._alive[sequence]
             self._failed_writes.collect(sequence, is_healed=False)
             await self.wait_for_stop(READ_RETRY_S)
 
-    async def _run_round(self, sequence: TwinSequence, steps: Sequence[Step], pace: Random) -> None:
-        for step in steps:
-            if sequence.has_ended or await self.wait_for_stop(pace.uniform(0, STEP_PAUSE_S_MAX)):
-                return
-            if self._stage.count_faults() > sequence.faults_checked:
-                await self._compare_contents(sequence)
-            await self._perform(sequence, step)
-        if not sequence.has_ended:
-            await self._wait_for_fault(sequence.faults_checked)
-            await self._compare_contents(sequence)
+    async def _run_steps(
+        self, sequence: TwinSequence, generator: StepGenerator, pace: Random, steps: Iterator[Step]
+    ) -> Step | None:
+        """Take each step in a turn, and compare the contents after each fault. Return the last step that ran."""
+        last = None
+        has_just_compared = False  # Frequent faults must leave time for other steps.
+        while not sequence.has_ended and not self.stopping.is_set():
+            await self._wait_while_quiet()
+            async with self._turns[sequence.service].take() as pass_turn_on:
+                if self.quiet or self.stopping.is_set():
+                    continue
+                if self._stage.count_faults() > sequence.faults_checked and not has_just_compared:
+                    generator.note_fault()
+                    step = Step(CONTENTS)
+                elif drawn := next(steps, None):
+                    step = last = drawn
+                else:
+                    break
+                if step.loss is Loss.IN_FAULT:
+                    pass_turn_on()
+                has_just_compared = step.operation == CONTENTS
+                if has_just_compared:
+                    await self._compare_contents(sequence)
+                else:
+                    await self._perform(sequence, step)
+                rest_s = min(REST_S_MAX, sequence.twin_latency_s)
+                await self.wait_for_stop(max(rest_s, pace.uniform(0, STEP_PAUSE_S_MAX)))
+        return last
 
-    async def _perform(self, sequence: TwinSequence, step: Step) -> bool:
-        await self.wait_for_stop(min(REST_S_MAX, sequence.twin_latency_s))
+    async def _wait_while_quiet(self) -> None:
         while self.quiet:
             await asyncio.sleep(FAULT_POLL_S)
+
+    async def _perform(self, sequence: TwinSequence, step: Step) -> bool:
+        await self._wait_while_quiet()
         self.calls_in_progress += 1
         try:
             return await sequence.perform(step)
@@ -190,7 +232,7 @@ class SequenceRunner(BaseWorkload):
             await self.wait_for_stop(READ_RETRY_S)
 
     async def _replay(self, script: Script) -> None:
-        sequence = self._begin(self._table_of(script), script.number, iter(()))
+        sequence = self._begin(self._table_of(script), script.number)
         for step in script.steps:
             await self.wait_for_stop(step.at_s - self._elapsed_s())
             await sequence.perform(step)
@@ -202,17 +244,25 @@ class SequenceRunner(BaseWorkload):
             self._failed_writes.collect(sequence, is_healed=sequence not in ended_earlier)
         await self._start(self._failed_writes.rerun(), "sequences")
 
-    async def _finish(self, sequence: TwinSequence, rounds: Iterator[list[Step]]) -> None:
+    async def _finish(self, sequence: TwinSequence, generator: StepGenerator | None) -> None:
         """Compare the contents, and take further steps, which show the state that no read returns."""
         for attempt in range(1, FINAL_READ_ATTEMPTS + 1):
             is_last = attempt == FINAL_READ_ATTEMPTS
-            if await sequence.perform(Step(CONTENTS), inexcusable=Incomparable if is_last else None):
+            if await self._perform_healed(sequence, Step(CONTENTS), Incomparable if is_last else None):
                 break
             await asyncio.sleep(attempt * attempt * READ_RETRY_S)
         else:
             return
-        for step in (*next(rounds, ()), Step(CONTENTS), Step(REMOVE)):
-            await sequence.perform(Step(step.operation, step.arguments), inexcusable=NotServed)
+        steps: Iterable[Step] = ()
+        if generator is not None:
+            generator.note_fault()
+            steps = itertools.chain(generator.draw_round(), generator.draw_ending())
+        for step in itertools.chain(steps, [Step(CONTENTS), Step(REMOVE)]):
+            await self._perform_healed(sequence, Step(step.operation, step.arguments), NotServed)
+
+    async def _perform_healed(self, sequence: TwinSequence, step: Step, inexcusable: type[Incomparable] | None) -> bool:
+        async with self._turns[sequence.service].take():
+            return await sequence.perform(step, inexcusable=inexcusable)
 
     async def close(self) -> None:
         await run_together(self._start(sequence.close(), "close") for sequence in self._alive)

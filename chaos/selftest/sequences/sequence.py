@@ -50,6 +50,8 @@ class TwinSequence:
     """One sequence on both sides. It ends at its first difference, or when a write has an unknown outcome."""
 
     def __init__(self, stage: Stage, cluster: Table, twin: Table) -> None:
+        self.service = twin.service
+        self.can_retry = cluster.can_retry
         self.has_ended = False
         self.faults_checked = stage.count_faults()
         """The number of faults before the last comparison of the contents."""
@@ -61,7 +63,7 @@ class TwinSequence:
         self._cluster = cluster
         self._twin = twin
         self._began_s = stage.elapsed_s()
-        self._own_clients: list[Client] = []
+        self._losing_client: Client | None = None
         self._reads = {CONTENTS, *(name for name, entry in twin.operations().items() if entry.role is Role.READS)}
 
     async def perform(self, step: Step, *, inexcusable: type[Incomparable] | None = None) -> bool:
@@ -120,7 +122,8 @@ class TwinSequence:
         try:
             async with asyncio.timeout(STEP_TIMEOUT_S):
                 if step.loss is not Loss.NONE and table is self._cluster:
-                    table.client = await self._start_losing_client(step.loss)
+                    table.client = await self._prepare_loss(step.loss)
+                    table.forget_metadata()
                 reply = await reply_of(getattr(table, step.operation)(**step.arguments))
             return to_json(reply, table.normalisers)
         except (TenfoldError, OSError) as error:
@@ -133,24 +136,22 @@ class TwinSequence:
                 table.client = table.side.client
                 table.forget_metadata()
 
-    async def _start_losing_client(self, loss: Loss) -> Client:
-        """Return a client for one step. It stays open, because it may hold a lock."""
+    async def _prepare_loss(self, loss: Loss) -> Client:
+        """Return the sequence's own client, which loses its next replies. It stays open, because it may hold a lock."""
         stage = self._stage
-
-        async def before_loss() -> None:
-            if loss is Loss.IN_FAULT:
-                await stage.wait_for_fault(stage.count_faults())
-
-        client = stage.new_client()
-        self._cluster.lost_replies.attach(client, before_loss)
-        await client.start()
-        self._own_clients.append(client)
-        return client
+        lost_replies = self._cluster.lost_replies
+        next_fault = partial(stage.wait_for_fault, stage.count_faults())
+        lost_replies.begin_step(next_fault if loss is Loss.IN_FAULT else None)
+        if self._losing_client is None:
+            client = stage.new_client()
+            lost_replies.attach(client)
+            await client.start()
+            self._losing_client = client
+        return self._losing_client
 
     async def close(self) -> None:
         self.has_ended = True
         await self._cluster.close()
         await self._stage.start_on_twin(self._twin.close(), "twin")
-        while self._own_clients:
-            await self._own_clients[-1].close()
-            self._own_clients.pop()
+        if self._losing_client is not None:
+            await self._losing_client.close()

@@ -12,6 +12,8 @@ CONTENTS = "contents"
 """The operation of every table that reads all of a sequence's objects."""
 REMOVE = "remove"
 """The operation of every table that deletes them."""
+RETRY = "retry"
+"""The operation of every table that repeats earlier writes, which must not take effect again."""
 
 
 class Loss(StrEnum):

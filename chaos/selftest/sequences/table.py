@@ -15,9 +15,9 @@ from enum import Enum, auto
 from types import MappingProxyType
 from typing import Any, ClassVar, NamedTuple, TypeVar
 
-from tenfold.chaos.selftest.sequences.dice import Conditions, Maybe, Source, count_back, recent
+from tenfold.chaos.selftest.sequences.dice import Conditions, Maybe, Source, count_back
 from tenfold.chaos.selftest.sequences.lost_replies import LostReplies
-from tenfold.chaos.selftest.sequences.replies import Normaliser, refusal_or_raise
+from tenfold.chaos.selftest.sequences.replies import Normaliser, refusal_or_raise, to_json
 from tenfold.client.client import Client
 from tenfold.cluster.errors import TenfoldError
 
@@ -27,6 +27,7 @@ Method = TypeVar("Method", bound=Callable[..., Awaitable[object]])
 LONG_S = 10_000
 VARIANTS = 6
 """A table may choose settings by a sequence's number. Numbers that are equal modulo this get the same ones."""
+RETRIED_CALLS_MAX = 8
 POLLS_MAX = 200
 POLL_S = 0.03
 
@@ -139,14 +140,25 @@ class Table:
         self.retries.append((call, reply))
         return reply
 
-    @operation(Role.CHANGES, 3, position=recent)
-    async def retry(self, position: int) -> object:
-        """Repeat earlier requests. The twin has lost no reply, so it repeats nothing."""
+    def can_retry(self) -> bool:
+        return bool(self.retries or self.lost_replies.writes)
+
+    async def retry(self, position: int | None = None) -> object:
+        """Repeat earlier requests, up to the first whose reply changes. The twin has lost no reply, and repeats none.
+
+        Saved cases may have a `position`, which chooses one call.
+        """
         await self.lost_replies.send_again(self.side.client)
-        if not self.retries:
-            return None
-        call, first_reply = count_back(self.retries, position)
-        return first_reply if self.side.is_twin else await call()
+        chosen = self.retries[-RETRIED_CALLS_MAX:]
+        if chosen and position is not None:
+            chosen = [count_back(self.retries, position)]
+        replies = {}
+        for number, (call, first_reply) in enumerate(chosen, 1):
+            reply = first_reply if self.side.is_twin else await reply_of(call())
+            replies[f"the reply to retry {number}"] = reply
+            if to_json(reply, self.normalisers) != to_json(first_reply, self.normalisers):
+                break
+        return replies
 
 
 async def reply_of(call: Awaitable[T]) -> T | str:

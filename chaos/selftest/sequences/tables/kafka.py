@@ -14,7 +14,7 @@ from typing import Any
 from kio.schema.errors import ErrorCode
 
 from tenfold.chaos.selftest.sequences.dice import FLAG, Maybe, expand, payload
-from tenfold.chaos.selftest.sequences.replies import Failed, Incomparable
+from tenfold.chaos.selftest.sequences.replies import Failed
 from tenfold.chaos.selftest.sequences.table import Role, operation
 from tenfold.chaos.selftest.sequences.tables.stream import COUNT, REMEMBERED_BATCHES, VALUE, TopicTable, moment
 from tenfold.chaos.selftest.workloads.stream.kafka.protocol import (
@@ -78,7 +78,7 @@ class KafkaTopics(TopicTable):
         self._exists = False
 
     async def _call(self, api: Api, broker: Response = None, /, **fields: Any) -> Response:
-        """Ask a broker, or any. Raises Incomparable for an error after which a client would retry."""
+        """Ask a broker, or any. Raises Failed for an error after which a client would retry."""
         bootstrap = self.side.variables["KAFKA_BOOTSTRAP_SERVERS"].split(",")[0]
         host, port = split_address(bootstrap) if broker is None else (broker.host, broker.port)
         reader, writer = await asyncio.open_connection(host, port)
@@ -93,7 +93,7 @@ class KafkaTopics(TopicTable):
             writer.close()
         for error in ErrorCode:
             if error.retriable and error in error_codes(response):
-                raise Incomparable(f"the broker answered {error.name}")
+                raise Failed(f"the broker answered {error.name}")
         return response
 
     async def _call_leader(self, api: Api, /, **fields: Any) -> Response:
@@ -186,7 +186,7 @@ class KafkaTopics(TopicTable):
         assignments = [{"member_id": joined.member_id, "assignment": expand(assignment)}]
         synced = await self._call_coordinator(SYNC_GROUP, assignments=assignments)
         if synced.error_code:
-            raise Incomparable("a failover has interrupted the rebalance")
+            raise Failed(f"the rebalance ended with {synced.error_code.name}")  # A failover can interrupt it.
         return is_newer, synced
 
     @operation(Role.DRAINS, deletes_group=FLAG)

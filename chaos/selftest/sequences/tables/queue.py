@@ -148,9 +148,10 @@ class Queues(QueueTable):
     async def send(self, body: str, timer: dict[str, int] | None = None, **options: Any) -> object:
         options.pop("priority" if self._is_fifo else "group", None)
 
-        async def send() -> int:
+        async def send() -> str:
             message_id = await self.client.queue.send(self.prefix + "jobs", expand(body), **options | (timer or {}))
-            return self._ids.setdefault(message_id, len(self._ids))  # shows which message a duplicate repeats
+            # The number shows which message a duplicate repeats.
+            return f"stored as message {self._ids.setdefault(message_id, len(self._ids) + 1)}"
 
         return await (self.idempotent(send) if "dedup_id" in options else send())
 

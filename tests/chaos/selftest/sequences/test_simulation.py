@@ -1,7 +1,6 @@
 """Simulated sequences pass on correct code, find bugs for which they have no script, and shrink."""
 
 import asyncio
-import itertools
 import math
 
 import msgspec
@@ -9,7 +8,7 @@ import pytest
 
 from tenfold.chaos.selftest.bugs.catalogue import ALL_BUGS
 from tenfold.chaos.selftest.bugs.patch import inject_bug
-from tenfold.chaos.selftest.sequences import generator, runner
+from tenfold.chaos.selftest.sequences import generator
 from tenfold.chaos.selftest.sequences.steps import Step
 from tenfold.chaos.selftest.sequences.table import VARIANTS
 from tenfold.chaos.selftest.sequences.tables import kv
@@ -85,13 +84,14 @@ def test_a_write_that_failed_under_faults_must_work_after_healing(monkeypatch, e
             if len(attempts) <= failures:
                 raise error
 
-    def draw_rounds(table, dice):
+    def draw_round(self):
         """Only the first sequence has the write, so no last round meets it."""
-        return itertools.chain(first_rounds, generator.draw_rounds(table, dice))
+        return iter(next(first_rounds, None) or draw_random_round(self))
 
+    draw_random_round = generator.StepGenerator.draw_round
     first_rounds = iter([[Step("increment", {"key": "n"}), Step("write")]])
     monkeypatch.setattr(kv.Keys, "write", write, raising=False)
-    monkeypatch.setattr(runner, "draw_rounds", draw_rounds)
+    monkeypatch.setattr(generator.StepGenerator, "draw_round", draw_round)
     result = run_seed(with_failovers("kv"))
     assert attempts and results_of(result) == {"kv-fault-transparent": expected}
     assert result.verdict == "ok" if expected == "held" else "after healing, write()" in result.reasons[0]
