@@ -7,11 +7,15 @@ Lightweight Formal Methods to Validate a Key-Value Storage Node in Amazon S3" (S
 
 table.py, tables/   the operations of each service
 generator.py        draws the steps of a sequence
+orders.py           counts the orders of operations, faults and retries
+turns.py            limits how many sequences take a step at once
 runner.py           runs sequences between the faults
 sequence.py         runs one step on both sides, and records it
 failed_writes.py    repeats failed writes after healing
 lost_replies.py     loses replies, and repeats their requests later
 replies.py          makes replies comparable, and compares them
+call_log.py         records the calls of each step, with python_source.py
+story.py            explains a sequence that differs
 findings.py         turns the recorded steps into the results of guarantees
 
 `experiment/sequences.py` starts the twin as a process, and `sim/workloads/sequences.py` in the simulator.

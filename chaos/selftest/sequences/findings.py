@@ -9,38 +9,25 @@ info    a step could not be compared, for the reason in `note`; with `final`, no
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
 import msgspec
 
-from tenfold.chaos.base.report.clock import shown_s
-from tenfold.chaos.base.report.markup import format_count, shorten
+from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
 from tenfold.chaos.selftest.checkers.result import CheckResult, Witness
-from tenfold.chaos.selftest.history import Event, History, HistoryError, Operation, line_of_event
+from tenfold.chaos.selftest.history import Event, History, HistoryError, line_of_event
 from tenfold.chaos.selftest.sequences.catalog import TRANSPARENCY, TRANSPARENT
-from tenfold.chaos.selftest.sequences.replies import SHOWN_CHARACTERS_MAX, find_difference, show
 from tenfold.chaos.selftest.sequences.steps import CONTENTS, Comparison, Script
-
-
-class RecordedStep(NamedTuple):
-    event: Event
-    comparison: Comparison
-
-    @property
-    def difference(self) -> str:
-        return find_difference(self.comparison.twin, self.comparison.cluster)
-
-    def __str__(self) -> str:
-        return shorten(str(self.comparison.step), SHOWN_CHARACTERS_MAX)
+from tenfold.chaos.selftest.sequences.story import FailedSequence, RecordedStep, find_node_faults
 
 
 class Findings(NamedTuple):
     rows: list[Assessment]
     violations: list[Witness]
-    """At most one for each service: the shortest sequence that differs."""
+    """One for each sequence that differs. The shortest of a service comes first."""
     undecided: list[str]
     scripts: list[Script]
     """The sequence of each violation."""
@@ -63,20 +50,20 @@ def check_sequences(history: History, services: Iterable[str]) -> Findings:
         is_required = not {name, TRANSPARENT}.isdisjoint(history.header.options.get("require", ()))
         if guarantee.service in services and (events or is_required):
             advice = (events[0].note or guarantee.advice) if events else "the history has no generated sequences"
-            _check_service(guarantee._replace(name=name, advice=advice), events, findings)
+            _check_service(guarantee._replace(name=name, advice=advice), events, history, findings)
     return findings
 
 
-def _check_service(guarantee: Guarantee, events: Sequence[Event], findings: Findings) -> None:
+def _check_service(guarantee: Guarantee, events: Sequence[Event], history: History, findings: Findings) -> None:
     sequences: dict[str | None, list[RecordedStep]] = {}
     for event in events:
         if event.type == "ok":
             sequences.setdefault(event.key, []).append(_parse(event))
     differing = list(filter(None, map(_up_to_difference, sequences.values())))
-    if differing:
-        steps = min(differing, key=len)
+    faults = find_node_faults(history) if differing else []
+    for steps in sorted(differing, key=len):
         last = steps[-1].comparison
-        findings.violations.append(_witness(guarantee, steps, others=len(differing) - 1))
+        findings.violations.append(FailedSequence(steps, faults).witness(guarantee.name))
         findings.scripts.append(Script(last.table, last.number, tuple(step.comparison.step for step in steps)))
     unanswered = [
         f"after healing, {_parse(event)} of the sequence {event.key} failed: {event.note}"
@@ -110,33 +97,3 @@ def _count_occasions(steps: Sequence[RecordedStep]) -> int:
     first = next((comparison for comparison in comparisons if comparison.step.operation != CONTENTS), None)
     fault_counts = {comparison.faults for comparison in comparisons if comparison.step.operation == CONTENTS}
     return sum(faults > first.faults for faults in fault_counts) if first else 0
-
-
-def _witness(guarantee: Guarantee, steps: Sequence[RecordedStep], others: int) -> Witness:
-    last = steps[-1]
-    text = (
-        f"in step {len(steps)} of the generated sequence {last.event.key}, {last}: {last.difference} "
-        f"(seen at {shown_s(last.event.time):.2f} s)"
-    )
-    if others:
-        text += f"; {format_count(others, 'other sequence')} differed too"
-    headline = f"Sequence {last.event.key} got another reply from the cluster than from a twin without faults"
-    if last.comparison.twin == last.comparison.cluster:
-        headline = f"Sequence {last.event.key} got a wrong reply, also from a twin without faults"
-    return Witness(text, list(map(_as_operation, steps)), headline, list(_story(steps)), guarantee=guarantee.name)
-
-
-def _story(steps: Sequence[RecordedStep]) -> Iterator[str]:
-    faults = steps[0].comparison.faults
-    for step in steps:
-        new_faults = step.comparison.faults - faults
-        faults = step.comparison.faults
-        occasion = f"after {format_count(new_faults, 'fault')}, " if new_faults else ""
-        yield f"{occasion}{step}: {step.difference or show(step.comparison.cluster)}"
-
-
-def _as_operation(step: RecordedStep) -> Operation:
-    event, comparison = step
-    times = event.index, event.index, event.time, event.time
-    reply = step.difference or show(comparison.cluster)
-    return Operation(comparison.number, comparison.step.operation, event.key or "", "ok", *times, reply)

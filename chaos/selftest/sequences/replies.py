@@ -7,7 +7,7 @@ import hashlib
 import re
 from collections.abc import Callable, Iterable, Mapping
 from itertools import zip_longest
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 from google.protobuf.message import Message
@@ -102,12 +102,35 @@ def abbreviate(reply: Json) -> Json:
     return reply if len(encoded) <= STORED_BYTES_MAX else _digest(encoded)
 
 
-def find_difference(twin: Json, cluster: Json, path: str = "") -> str:
+class Difference(NamedTuple):
+    """The first place at which two replies differ, and what each has there."""
+
+    place: str
+    twin: Json
+    cluster: Json
+
+
+def find_difference(twin: Json, cluster: Json) -> str:
     """Describe the first difference between two replies, or return "" if the cluster's is allowed."""
-    if isinstance(cluster, dict) and cluster.keys() == {WRONG}:
-        return f"{cluster[WRONG]}{', also without faults' if twin == cluster else ''}"
-    if twin == cluster:
+    difference = locate_difference(twin, cluster)
+    if difference is None:
         return ""
+    place, twin, cluster = difference
+    if _is_wrong(cluster):
+        return f"{cluster[WRONG]}{', also without faults' if twin == cluster else ''}"
+    return f"{place} was {show(cluster)}, but {show(twin)} without faults"
+
+
+def _is_wrong(reply: Json) -> bool:
+    return isinstance(reply, dict) and reply.keys() == {WRONG}
+
+
+def locate_difference(twin: Json, cluster: Json, path: str = "") -> Difference | None:
+    here = Difference(path.removeprefix(".") or "the reply", twin, cluster)
+    if _is_wrong(cluster):
+        return here
+    if twin == cluster:
+        return None
     if isinstance(twin, dict) and isinstance(cluster, dict):
         names = [name for name in twin | cluster if (name, cluster.get(name, _ABSENT)) != (UNLESS_FORGOTTEN, None)]
         parts = [(twin.get(name, _ABSENT), cluster.get(name, _ABSENT), f"{path}.{name}") for name in names]
@@ -115,8 +138,8 @@ def find_difference(twin: Json, cluster: Json, path: str = "") -> str:
         pairs = enumerate(zip_longest(twin, cluster, fillvalue=_ABSENT))
         parts = [(of_twin, of_cluster, f"{path}[{index}]") for index, (of_twin, of_cluster) in pairs]
     else:
-        return f"{path.removeprefix('.') or 'the reply'} was {show(cluster)}, but {show(twin)} without faults"
-    return next(filter(None, (find_difference(*part) for part in parts)), "")
+        return here
+    return next(filter(None, (locate_difference(*part) for part in parts)), None)
 
 
 def show(reply: Json) -> str:

@@ -81,6 +81,8 @@ class TwinSequence:
         if is_write:
             self._writes.append(Step(step.operation, step.arguments))
             self.has_ended = True  # until its outcome is known, also if it is cancelled
+        calls = self._cluster.calls
+        calls.begin_step()
         try:
             twin, cluster = await self._ask_both(step)
         except Incomparable as reason:
@@ -93,9 +95,10 @@ class TwinSequence:
             self._record("info", comparison(), note="the sequence was too old")
             return True
         self.has_ended = bool(find_difference(twin, cluster))
-        if twin == cluster:
+        calls.end_step(keeps_calls=is_write or self.has_ended)
+        if not self.has_ended and twin == cluster:
             twin, cluster = abbreviate(twin), abbreviate(cluster)
-        self._record("ok", comparison(twin, cluster))
+        self._record("ok", comparison(twin, cluster, calls.program() if self.has_ended else None))
         if step.operation == CONTENTS:
             self.faults_checked = faults
         return True
@@ -122,8 +125,7 @@ class TwinSequence:
         try:
             async with asyncio.timeout(STEP_TIMEOUT_S):
                 if step.loss is not Loss.NONE and table is self._cluster:
-                    table.client = await self._prepare_loss(step.loss)
-                    table.forget_metadata()
+                    table.use_client(await self._prepare_loss(step.loss))
                 reply = await reply_of(getattr(table, step.operation)(**step.arguments))
             return to_json(reply, table.normalisers)
         except (TenfoldError, OSError) as error:
@@ -133,8 +135,7 @@ class TwinSequence:
             if table is self._twin:
                 self.twin_latency_s = self._stage.elapsed_s() - step.at_s
             if step.loss is not Loss.NONE:
-                table.client = table.side.client
-                table.forget_metadata()
+                table.use_client(table.side.client)
 
     async def _prepare_loss(self, loss: Loss) -> Client:
         """Return the sequence's own client, which loses its next replies. It stays open, because it may hold a lock."""

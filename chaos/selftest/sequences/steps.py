@@ -47,6 +47,14 @@ class Script(msgspec.Struct, frozen=True):
     steps: tuple[Step, ...]
 
 
+class Program(msgspec.Struct, frozen=True):
+    """What a sequence has called on the cluster, as lines of Python."""
+
+    set_up: list[str]
+    calls: list[list[str]]
+    """One list for each step that was compared. That of a read that matched is empty."""
+
+
 class Comparison(msgspec.Struct, frozen=True):
     """A step with the replies of both sides. It is the `result` of an event of the process `SEQUENCE`."""
 
@@ -57,6 +65,8 @@ class Comparison(msgspec.Struct, frozen=True):
     """How many faults had been injected when the step began."""
     twin: Json = None
     cluster: Json = None
+    program: Program | None = None
+    """Only a step that differs has it."""
 
 
 def sequence_name(table: str, number: int) -> str:

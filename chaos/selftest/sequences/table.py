@@ -15,6 +15,7 @@ from enum import Enum, auto
 from types import MappingProxyType
 from typing import Any, ClassVar, NamedTuple, TypeVar
 
+from tenfold.chaos.selftest.sequences.call_log import CallLog
 from tenfold.chaos.selftest.sequences.dice import Conditions, Maybe, Source, count_back
 from tenfold.chaos.selftest.sequences.lost_replies import LostReplies
 from tenfold.chaos.selftest.sequences.replies import Normaliser, refusal_or_raise, to_json
@@ -104,7 +105,8 @@ class Table:
         self.shared = shared
         """The result of `prepare`."""
         self.prefix = f"seq-{self.name}-{number}-"
-        self.client = side.client
+        self.calls = CallLog(is_enabled=not side.is_twin)
+        self.client = self.calls.follow(side.client, "client")
         """The client of the current step. A step that loses its reply has one of its own."""
         self.lost_replies = LostReplies()
         self.retries: list[tuple[Callable[[], Awaitable[object]], object]] = []
@@ -127,6 +129,10 @@ class Table:
     async def remove(self) -> object:
         """Delete all objects, and return what only that reveals."""
         raise NotImplementedError
+
+    def use_client(self, client: Client) -> None:
+        self.client = self.calls.follow(client, "client")
+        self.forget_metadata()
 
     def forget_metadata(self) -> None:
         """Empty the client's caches of these objects' settings, which another client may have changed."""

@@ -47,6 +47,9 @@ class AwsTable(Table):
 
     async def call(self, method: str, **parameters: Any) -> dict[str, Any]:
         """Return a response. Raises CONDITION_FAILED for a refusal, and Failed for any other error."""
+        shown = {name: value for name, value in parameters.items() if name != INVOCATION}
+        set_up = "import boto3", f"{self.name} = boto3.client({self.name!r})"
+        self.calls.add_call(f"{self.name}.{method}", (), shown, set_up=set_up)
         try:
             return await asyncio.to_thread(self._call_blocking, method, parameters)
         except ClientError as error:

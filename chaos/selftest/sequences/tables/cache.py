@@ -175,6 +175,15 @@ class CacheTable(Table):
         self.cache = self.client.cache
         self.pool = _SingleAttemptPool(self.client._context)
 
+    @property
+    def _redis_set_up(self) -> tuple[str, ...]:
+        return (
+            "import os",
+            "from redis import Redis",
+            "redis = Redis.from_url(os.environ['REDIS_URL'], single_connection_client=True)",
+            f"redis.select({self.db})",
+        )
+
     async def close(self) -> None:
         await self.pool.close_idle()
 
@@ -187,6 +196,8 @@ class CacheTable(Table):
     async def _send(self, *commands: str | RedisCommand) -> list[RedisReply]:
         """Send a pipeline. If a reply is an error, that takes the place of all."""
         pipeline = [self._words(command) if isinstance(command, str) else command for command in commands]
+        for words in pipeline:
+            self.calls.add_call("redis.execute_command", words, {}, set_up=self._redis_set_up)
         try:
             return list(map(_tidy, pipeline, await self.pool.execute(self.db, *pipeline)))
         except InvalidArgument as error:

@@ -79,6 +79,8 @@ class KafkaTopics(TopicTable):
 
     async def _call(self, api: Api, broker: Response = None, /, **fields: Any) -> Response:
         """Ask a broker, or any. Raises Failed for an error after which a client would retry."""
+        if api not in (METADATA, FIND_COORDINATOR):  # No client library sends single requests, so this is a comment.
+            self.calls.add_call(f"# Kafka request with API key {api[0]} ", (), fields, set_up=())
         bootstrap = self.side.variables["KAFKA_BOOTSTRAP_SERVERS"].split(",")[0]
         host, port = split_address(bootstrap) if broker is None else (broker.host, broker.port)
         reader, writer = await asyncio.open_connection(host, port)

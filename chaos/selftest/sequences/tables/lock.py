@@ -129,7 +129,7 @@ class Locks(Table):
         held = self._take(position)
         for name in held.names:  # Reentrant holders share the token.
             self._abandon(name)
-        return (await held.confirm([Increment(self._tag + "counter", 1)])).results[0].number
+        return (await self.calls.follow(held).confirm([Increment(self._tag + "counter", 1)])).results[0].number
 
     @operation(Role.CHANGES, position=recent)
     async def renew(self, position: int) -> None:

@@ -5,10 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from tenfold.chaos.selftest.history import SEQUENCE, HistoryError, Recorder, make_header, parse_history
+from tenfold.chaos.selftest.history import SEQUENCE, Event, HistoryError, Recorder, make_header, parse_history
 from tenfold.chaos.selftest.sequences.findings import check_sequences
 from tenfold.chaos.selftest.sequences.replies import UNLESS_FORGOTTEN, WRONG, find_difference, refusal_or_raise, to_json
-from tenfold.chaos.selftest.sequences.steps import CONTENTS, Comparison, Step
+from tenfold.chaos.selftest.sequences.steps import CONTENTS, RETRY, Comparison, Program, Step
+from tenfold.chaos.selftest.sequences.story import FailedSequence, NodeFault, RecordedStep
 from tenfold.chaos.selftest.verdict import check_history, requirable_names, unmet_requirements
 from tenfold.cluster.errors import Code, TenfoldError
 
@@ -43,13 +44,35 @@ def test_the_guarantee_holds_only_if_written_objects_were_compared_after_a_fault
     assert (row.name, row.result) == ("kv-fault-transparent", result)
 
 
-def test_a_difference_is_reported_once_with_the_steps_of_the_shortest_sequence():
+def test_every_sequence_that_differs_is_reported_also_from_a_history_without_calls():
     longer = [step("put", 0), step("put", 0), step("get", 1, 1, 2)]
     shorter = [step("increment", 0, 3, 3, number=2), step(CONTENTS, 2, {"a": [3]}, {"a": [0]}, number=2)]
     check = check_history(history_of(*longer, *shorter), Path("history"))
-    (witness,) = check.witnesses()
-    assert check.result.verdict == "violation" and "1 other sequence differed" in witness.text
-    assert witness.story == ["increment(): 3", "after 2 faults, contents(): a[0] was 0, but 3 without faults"]
+    first, second = check.witnesses()
+    assert check.result.verdict == "violation" and "kv-2" in first.text and "kv-1" in second.text
+    assert first.story[0].startswith("# increment()")
+    assert first.story[-2:] == ["# on the cluster, a[0] was 0", "# without faults, a[0] was 3"]
+
+
+def test_a_story_has_the_retried_call_the_faults_since_and_both_replies():
+    send = "await client.queue.send('q', b'x', dedup_id='a')"
+    program = Program([], [[send], *[["await client.queue.receive('q')"]] * 40, ["await other()", send]])
+    steps = []
+    for second, operation in enumerate(["send", *["receive"] * 40, RETRY], 1):
+        replies = (1, 2, program) if operation == RETRY else (1, 1)
+        comparison = Comparison("queue", 1, Step(operation, at_s=second), 0, *replies)
+        steps.append(RecordedStep(Event(second, second * 10**9, SEQUENCE, "ok", "queue", "queue-1"), comparison))
+    faults = [NodeFault(0, "pause n1"), NodeFault(7 * 10**9, "kill n2"), NodeFault(50 * 10**9, "kill n3")]
+    witness = FailedSequence(steps, faults).witness("queue-fault-transparent")
+    assert witness.story == [
+        f"{send}  # send at 1.0 s: 1",
+        "# 40 further steps: receive",
+        "# 1 fault: kill n2 at 7.0 s",
+        f"{send}  # retry at 42.0 s",
+        "# on the cluster, the reply was 2",
+        "# without faults, the reply was 1",
+    ]
+    assert witness.program.count("queue.receive") == 40 and witness.program.count("# fault: ") == 1
 
 
 def test_require_all_leaves_transparency_out():

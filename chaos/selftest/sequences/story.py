@@ -1,0 +1,217 @@
+"""Explains a sequence that differs from its twin.
+
+The *program* has all its writes as Python, with the faults and the replies as comments. The *story* is an excerpt that
+fits on a screen: the step that differs, and the few writes that most probably concern it.
+"""
+
+from __future__ import annotations
+
+import itertools
+import re
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from tenfold.chaos.base.report.clock import shown_s
+from tenfold.chaos.base.report.markup import format_count, shorten
+from tenfold.chaos.selftest.checkers.fault_periods import find_reported_faults
+from tenfold.chaos.selftest.checkers.result import Witness
+from tenfold.chaos.selftest.history import Event, History, Operation
+from tenfold.chaos.selftest.sequences.replies import SHOWN_CHARACTERS_MAX, find_difference, locate_difference, show
+from tenfold.chaos.selftest.sequences.steps import CONTENTS, RETRY, Comparison, Loss
+
+EARLIER_STEPS_MAX = 2
+STORY_CALLS_MAX = 2
+STORY_FAULTS_MAX = 4
+QUOTED = re.compile(r"""["']([^"']+)["']""")
+
+
+class RecordedStep(NamedTuple):
+    event: Event
+    comparison: Comparison
+
+    @property
+    def operation(self) -> str:
+        return self.comparison.step.operation
+
+    @property
+    def difference(self) -> str:
+        return find_difference(self.comparison.twin, self.comparison.cluster)
+
+    def __str__(self) -> str:
+        return shorten(str(self.comparison.step), SHOWN_CHARACTERS_MAX)
+
+
+class NodeFault(NamedTuple):
+    time_ns: int
+    label: str
+
+    def __str__(self) -> str:
+        return f"{self.label} at {shown_s(self.time_ns):.1f} s"
+
+
+def find_node_faults(history: History) -> list[NodeFault]:
+    """Return the faults of nodes in order. The simulator records its own kinds only as descriptions."""
+    faults = [NodeFault(fault.start_ns, fault.label) for fault in find_reported_faults(history) if fault.step.noun]
+    described = (event for event in history.faults if event.type == "info" and event.node is None and event.note)
+    return sorted([*faults, *(NodeFault(event.time, f"{event.f} ({event.note})") for event in described)])
+
+
+class FailedSequence:
+    """The steps of a sequence, of which the last differs. Histories of earlier releases do not have their calls."""
+
+    def __init__(self, steps: Sequence[RecordedStep], faults: Sequence[NodeFault]) -> None:
+        self._steps = steps
+        self._faults = faults
+        self._last = steps[-1]
+        program = self._last.comparison.program
+        if program is None or len(program.calls) != len(steps):
+            self._set_up: Sequence[str] = ()
+            self._calls = [[f"# {step}"] for step in steps]
+        else:
+            self._set_up = program.set_up
+            self._calls = program.calls
+
+    def witness(self, guarantee: str) -> Witness:
+        last = self._last
+        name = last.event.key
+        text = (
+            f"{self._subject()}: {last.difference} "
+            f"(step {len(self._steps)} of the generated sequence {name}, seen at {shown_s(last.event.time):.2f} s)"
+        )
+        headline = f"Sequence {name} got another reply from the cluster than from a twin without faults"
+        if last.comparison.twin == last.comparison.cluster:
+            headline = f"Sequence {name} got a wrong reply, also from a twin without faults"
+        return Witness(
+            text,
+            list(map(_as_operation, self._steps)),
+            headline,
+            list(self._story()),
+            guarantee=guarantee,
+            since_ns=self._began_ns(self._earliest_cause()),
+            seen_ns=last.event.time,
+            program="\n".join(self._program()),
+        )
+
+    def _subject(self) -> str:
+        if self._last.operation == CONTENTS:
+            return "the stored data differs from what the acknowledged writes left on a node without faults"
+        calls = self._decisive_calls()
+        call = shorten(calls[0].rpartition("await ")[2].removeprefix("# "), SHOWN_CHARACTERS_MAX) if calls else ""
+        if self._last.operation == RETRY:
+            return f"the cluster did not recognise the retry of the acknowledged {call}"
+        return call + self._loss_of(self._last) if len(calls) == 1 and call != str(self._last) else str(self._last)
+
+    def _decisive_calls(self) -> Sequence[str]:
+        """A step of retries ends with the call that differs."""
+        return self._calls[-1][-1:] if self._last.operation == RETRY else self._calls[-1]
+
+    def _original(self) -> int | None:
+        """Return the index of the step whose call the last step has retried."""
+        if self._last.operation != RETRY or not self._calls[-1]:
+            return None
+        call = self._calls[-1][-1].rpartition("await ")[2]
+        return next(index for index, calls in enumerate(self._calls) if any(line.endswith(call) for line in calls))
+
+    def _earliest_cause(self) -> int:
+        """Return the index of the first step after which a fault can have caused the difference.
+
+        Contents that matched later rule nothing out, because a replica's damage shows only once it leads.
+        """
+        original = self._original()
+        return original if original is not None and original < len(self._steps) - 1 else 0
+
+    def _began_ns(self, index: int) -> int:
+        """An event marks the end of its step. The quickest step shows from when the steps' own times count."""
+        zero_ns = min(step.event.time - 1e9 * step.comparison.step.at_s for step in self._steps)
+        return round(zero_ns + 1e9 * self._steps[index].comparison.step.at_s)
+
+    def _related_steps(self) -> list[int]:
+        """Choose the retried write, or else the writes that mention what differs, and among those the latest."""
+        earlier = range(len(self._steps) - 1)
+        if (original := self._original()) is not None and original in earlier:
+            return [original]
+        words = set(QUOTED.findall(self._last.difference))
+        writes = [index for index in earlier if self._calls[index] and self._steps[index].operation != RETRY]
+        writes.sort(key=lambda index: len(words.intersection(QUOTED.findall(" ".join(self._calls[index])))))
+        return sorted(writes[-EARLIER_STEPS_MAX:])
+
+    def _story(self) -> Iterator[str]:
+        shown = [*self._related_steps(), len(self._steps) - 1]
+        yield from _summarise(self._faults_between(self._earliest_cause(), shown[0]))
+        for index, following in itertools.pairwise(shown):
+            yield from self._annotate(index, _excerpt(self._calls[index]))
+            skipped = [self._steps[other].operation for other in range(index + 1, following) if self._calls[other]]
+            if skipped:
+                yield f"# {format_count(len(skipped), 'further step')}: {', '.join(dict.fromkeys(skipped))}"
+            yield from _summarise(self._faults_between(index, following))
+        yield from self._annotate(shown[-1], _excerpt(self._decisive_calls()))
+        yield from self._replies()
+
+    def _program(self) -> Iterator[str]:
+        yield "# Paste this into `python -m asyncio`, in the environment that `tenfold env` prints."
+        yield "from tenfold import Client"
+        yield from self._set_up
+        yield "client = Client()"
+        yield "await client.start()"
+        for index, calls in enumerate(self._calls):
+            yield from (f"# fault: {fault}" for fault in self._faults_between(max(0, index - 1), index))
+            for line in self._annotate(index, _fold_repeats(calls)):
+                # An interactive interpreter needs an empty line after a compound statement.
+                yield line + "\n" if line.startswith(("for ", "with ")) else line
+        yield from self._replies()
+
+    def _faults_between(self, first: int, last: int) -> list[NodeFault]:
+        """Return the faults from one step to another. One that hit the step that differs counts as before it."""
+        start_ns, end_ns = (
+            self._last.event.time if self._steps[index] is self._last else self._began_ns(index)
+            for index in (first, last)
+        )
+        return [fault for fault in self._faults if start_ns < fault.time_ns <= end_ns]
+
+    def _annotate(self, index: int, calls: Sequence[str]) -> list[str]:
+        """Return a step's calls, with its time and its reply in a comment."""
+        if not calls:
+            return []
+        step = self._steps[index]
+        comment = f"{step.operation} at {shown_s(self._began_ns(index)):.1f} s{self._loss_of(step)}"
+        if step is not self._last and step.comparison.cluster is not None and step.operation != RETRY:
+            comment += f": {show(step.comparison.cluster)}"
+        return [*calls[:-1], f"{calls[-1]}  # {comment}"]
+
+    def _loss_of(self, step: RecordedStep) -> str:
+        loss = step.comparison.step.loss
+        return "" if loss is Loss.NONE else f" [first reply {loss}]"
+
+    def _replies(self) -> Iterator[str]:
+        difference = locate_difference(self._last.comparison.twin, self._last.comparison.cluster)
+        assert difference is not None
+        yield f"# on the cluster, {difference.place} was {show(difference.cluster)}"
+        yield f"# without faults, {difference.place} was {show(difference.twin)}"
+
+
+def _summarise(faults: Sequence[NodeFault]) -> Iterator[str]:
+    if faults:
+        omission = "...; " if len(faults) > STORY_FAULTS_MAX else ""
+        yield f"# {format_count(len(faults), 'fault')}: {omission}{'; '.join(map(str, faults[-STORY_FAULTS_MAX:]))}"
+
+
+def _fold_repeats(calls: Sequence[str]) -> list[str]:
+    folded = []
+    for call, repeats in itertools.groupby(calls):
+        count = len(list(repeats))
+        folded += [f"for _ in range({count}): {call}"] if count > 1 and call.startswith("await ") else [call] * count
+    return folded
+
+
+def _excerpt(calls: Sequence[str]) -> list[str]:
+    lines = [shorten(call, SHOWN_CHARACTERS_MAX) for call in _fold_repeats(calls)]
+    if len(lines) <= STORY_CALLS_MAX + 1:
+        return lines
+    return [*lines[:STORY_CALLS_MAX], f"# {len(lines) - STORY_CALLS_MAX} further calls"]
+
+
+def _as_operation(step: RecordedStep) -> Operation:
+    event, comparison = step
+    times = event.index, event.index, event.time, event.time
+    reply = step.difference or show(comparison.cluster)
+    return Operation(comparison.number, step.operation, event.key or "", "ok", *times, reply)
