@@ -13,10 +13,9 @@ from typing import NamedTuple
 
 from tenfold.chaos.base.report.clock import shown_s
 from tenfold.chaos.base.report.markup import format_count, shorten
-from tenfold.chaos.selftest.checkers.fault_periods import find_reported_faults
+from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_reported_faults
 from tenfold.chaos.selftest.checkers.result import Witness
 from tenfold.chaos.selftest.history import Event, History, Operation
-from tenfold.chaos.selftest.report.node_faults import name_fault, of_nodes
 from tenfold.chaos.selftest.sequences.replies import SHOWN_CHARACTERS_MAX, find_difference, locate_difference, show
 from tenfold.chaos.selftest.sequences.steps import CONTENTS, RETRY, Comparison, Loss
 
@@ -52,9 +51,13 @@ class NodeFault(NamedTuple):
 
 def find_node_faults(history: History) -> list[NodeFault]:
     """Return the faults of nodes in order. The simulator records its own kinds only as descriptions."""
-    faults = [NodeFault(fault.start_ns, name_fault(fault)) for fault in of_nodes(find_reported_faults(history))]
+    faults = [NodeFault(fault.start_ns, _name(fault)) for fault in find_reported_faults(history) if fault.step.effects]
     described = (event for event in history.faults if event.type == "info" and event.node is None and event.note)
     return sorted([*faults, *(NodeFault(event.time, f"{event.f} ({event.note})") for event in described)])
+
+
+def _name(fault: FaultPeriod) -> str:
+    return f"{fault.step.noun} of {fault.target}" if fault.step.noun else fault.label
 
 
 class FailedSequence:

@@ -177,11 +177,13 @@ class CacheTable(Table):
 
     @property
     def _redis_set_up(self) -> tuple[str, ...]:
+        """Many generated commands are refused, so the program's `redis` returns errors instead of raising them."""
         return (
             "import os",
             "from redis import Redis",
-            "redis = Redis.from_url(os.environ['REDIS_URL'], single_connection_client=True)",
-            f"redis.select({self.db})",
+            "pipeline = Redis.from_url(os.environ['REDIS_URL']).pipeline(transaction=False)",
+            "redis = lambda *words: pipeline.execute_command(*words).execute(raise_on_error=False)[0]",
+            f"redis(b'SELECT', {self.db})",
         )
 
     async def close(self) -> None:
@@ -197,7 +199,7 @@ class CacheTable(Table):
         """Send a pipeline. If a reply is an error, that takes the place of all."""
         pipeline = [self._words(command) if isinstance(command, str) else command for command in commands]
         for words in pipeline:
-            self.calls.add_call("redis.execute_command", words, {}, set_up=self._redis_set_up)
+            self.calls.add_call("redis", words, {}, set_up=self._redis_set_up)
         try:
             return list(map(_tidy, pipeline, await self.pool.execute(self.db, *pipeline)))
         except InvalidArgument as error:

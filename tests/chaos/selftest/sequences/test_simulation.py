@@ -19,6 +19,7 @@ from tenfold.chaos.selftest.sim.run import Options, Sequences, run_seed
 from tenfold.chaos.selftest.sim.shrink import Shrinker
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node.engines.cache.durable import persistence
+from tenfold.node.storage.view import ServiceView
 
 pytestmark = pytest.mark.long
 
@@ -45,7 +46,9 @@ def test_sequences_do_not_change_what_a_seed_does_with_its_workload():
     assert (results_of(alone), results_of(both)) == ({}, {"kv-fault-transparent": "held"})
 
 
-def test_lost_replies_show_a_retry_that_takes_effect_again():
+def test_lost_replies_show_a_retry_that_takes_effect_again(monkeypatch):
+    # The bug also stores a result twice under a "new" key, which the oracles would report before the twin differs.
+    monkeypatch.setattr(ServiceView, "put_new", ServiceView.put)
     with inject_bug(ALL_BUGS["applies-twice"]):
         result = run_seed(msgspec.structs.replace(with_failovers("kv", duration_s=30), kinds=()))
     assert result.failure_kind is FailureKind.DIFFERS_FROM_TWIN and "first reply lost" in result.reasons[0]
