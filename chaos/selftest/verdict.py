@@ -118,7 +118,7 @@ def _blame_workloads(check: CheckResult) -> CheckResult:
         for name, result in check.result.loads.items()
         if check.blamed_services.keys() & services_of([name])
     }
-    labels = {f"verdict for {name}" for name in blamed}
+    labels = {f"verdict for {shown_workload_name(name)}" for name in blamed}
     return replace(
         check,
         result=msgspec.structs.replace(check.result, loads=check.result.loads | blamed),

@@ -66,6 +66,14 @@ def describe_preceding_faults(faults: Sequence[FaultPeriod], since_ns: int | Non
     return f"{seen}, after {len(between)} faults: {_list(between)}."
 
 
+def describe_surrounding_faults(faults: Sequence[FaultPeriod], time_ns: int) -> str:
+    """Return a sentence on the faults around a call, for a violation whose own time is unknown."""
+    earlier = [fault for fault in faults if fault.start_ns <= time_ns]
+    later = faults[len(earlier) :]
+    before = f"after {_list(earlier[-1:])}" if earlier else "before any fault of a node"
+    return f"The call ended at {_time(time_ns)}, {before}." + (f" Then came {_list(later)}." if later else "")
+
+
 def faults_section(page: Page, nodes: Iterable[str], faults: Sequence[FaultPeriod]) -> Html | None:
     """Return a chart with a lane for each node and a bar for each of its faults, or None if there was no fault."""
     if not faults:

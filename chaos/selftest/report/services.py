@@ -36,7 +36,7 @@ class ServiceRow(NamedTuple):
 def service_of(name: str) -> str:
     """Return the service of a built-in workload, or of a guarantee with this full name."""
     prefix = name.partition("-")[0]
-    return CLUSTER if name in CLUSTER_GUARANTEES or prefix == "nodes" else SERVICE_BY_WORKLOAD.get(prefix, prefix)
+    return CLUSTER if name in CLUSTER_GUARANTEES else SERVICE_BY_WORKLOAD.get(prefix, prefix)
 
 
 def group_by_service(assessments: Iterable[Assessment]) -> dict[str, list[Assessment]]:
@@ -51,13 +51,17 @@ def is_of_workload_file(check: CheckResult) -> bool:
 
 
 def service_rows(check: CheckResult) -> Iterator[ServiceRow]:
+    blamed = {service: name for run in (check, *check.groups.values()) for service, name in run.blamed_services.items()}
     for service, rows in group_by_service(check.guarantees).items():
         results = {name: result for name, result in check.workloads.items() if service_of(name) == service}
         writes = describe_writes(combine_results(results), " acknowledged") if results else ""
-        yield ServiceRow(service, judge_service(rows, results), count_results(rows), writes)
+        if service in blamed:
+            yield ServiceRow(service, Verdict.VIOLATION, f"broke {blamed[service]}; {count_results(rows)}", writes)
+        else:
+            yield ServiceRow(service, _judge(rows, results), count_results(rows), writes)
 
 
-def judge_service(rows: Iterable[Assessment], workloads: Mapping[str, Result]) -> str:
+def _judge(rows: Iterable[Assessment], workloads: Mapping[str, Result]) -> str:
     """Return the worst that a service's guarantees and workloads show. It is `ok` only if some guarantee held."""
     results = {row.result for row in rows}
     verdict = worst_verdict([Verdict.OK, *(result.verdict for result in workloads.values())])

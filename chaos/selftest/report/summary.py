@@ -42,7 +42,7 @@ from tenfold.chaos.selftest.report.services import (
     service_rows,
 )
 from tenfold.chaos.selftest.report.timeline_table import timeline_lines, timeline_markdown
-from tenfold.chaos.selftest.report.violations import explain_violations, explanation_lines
+from tenfold.chaos.selftest.report.violations import explain_violations, explanation_lines, number_steps
 from tenfold.cluster.renamed import standard_fault_name
 
 # How many findings of each category are shown.
@@ -73,7 +73,7 @@ def format_summary(check: CheckResult, report_path: Path | None = None, *, verbo
         figures = _screen_figures(check)
         counters = [(label, value) for label, value in check.figures if verbose and label not in figures]
         violations = _first_findings("", check.violations, SUMMARY_FINDINGS_MAX)
-        lines += _paragraphs(*_stories(check), violations, _figure_lines([*counters, *files]))
+        lines += _paragraphs(*_stories(check, whole_programs=verbose), violations, _figure_lines([*counters, *files]))
         lines += _last_screen(check, figures, SCREEN_LINES - len(ending))
     return "\n".join([*lines, *ending])
 
@@ -94,8 +94,11 @@ def _last_screen(check: CheckResult, figures: Mapping[str, object], lines_max: i
 
 def _screen_figures(check: CheckResult) -> dict[str, object]:
     faults = [fault for run in (check, *check.groups.values()) for fault in run.faults]
+    writes = describe_writes(check.result)
+    if check.violations and not check.result.acknowledged_lost:
+        writes += " (of the workloads' own writes; a violation below may concern other data)"
     figures: dict[str, object] = {
-        "acknowledged writes": describe_writes(check.result),
+        "acknowledged writes": writes,
         "lock expiry": describe_lock_expiry(check),
         "faults of nodes": count_faults(faults),
     }
@@ -135,16 +138,16 @@ def story_lines(check: CheckResult) -> list[str]:
     return next(iter(_stories(check)), [])
 
 
-def _stories(check: CheckResult) -> list[list[str]]:
+def _stories(check: CheckResult, *, whole_programs: bool = False) -> list[list[str]]:
     """Return the lines of each story. Of those with the same guarantee and headline, only the first is told."""
     stories: dict[tuple[str, str], list[str]] = {}
     with counting_from(check.zero_s):
         for witness in check.witnesses() if check.violations else ():
             if witness.story:
-                steps = [f"  {number}. {step}" for number, step in enumerate(witness.story, 1)]
-                title = f"{witness.headline or witness.text}:"
-                stories.setdefault((witness.guarantee, witness.headline), [title, *steps])
-    return list(stories.values())[:REPORT_FINDINGS_MAX]
+                steps = witness.program.splitlines() if whole_programs and witness.program else number_steps(witness)
+                lines = [f"{witness.headline or witness.text}:", *(f"  {step}" for step in steps)]
+                stories.setdefault((witness.guarantee, witness.headline), lines)
+    return list(stories.values())[: REPORT_FINDINGS_MAX if whole_programs else SUMMARY_FINDINGS_MAX]
 
 
 def _finding_lines(check: CheckResult, limit: int) -> Iterator[str]:
@@ -189,7 +192,7 @@ def verdict_section(check: CheckResult) -> Iterator[str]:
     yield from [*markdown_table(COLUMNS, guarantee_rows(check.guarantees)), ""]
     if check.explanation:
         yield from [check.explanation, ""]
-    for story in _stories(check):
+    for story in _stories(check, whole_programs=True):
         yield from [*(f"    {line}" for line in story), ""]  # As code, names are never read as markup.
     yield from markdown_table(["figure", "value"], check.figures)
     yield from ["", "* check again: " + markdown_code(f"tenfold chaos check {check.result.history}")]

@@ -16,14 +16,20 @@ from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
 from tenfold.chaos.selftest.checkers.guarantees import GuaranteeResult
 from tenfold.chaos.selftest.checkers.result import CheckResult, Witness, one_line
 from tenfold.chaos.selftest.history import Operation
-from tenfold.chaos.selftest.report.node_faults import describe_moment, describe_preceding_faults, of_nodes
+from tenfold.chaos.selftest.report.node_faults import (
+    describe_moment,
+    describe_preceding_faults,
+    describe_surrounding_faults,
+    of_nodes,
+)
 from tenfold.chaos.selftest.report.services import service_of
 from tenfold.chaos.selftest.report.witnesses import describe_call
 from tenfold.chaos.selftest.workloads.lock.checks.killed_holders import holder_process_of
 
 TEXT_CHARACTERS_MAX = 600
 STEP_CHARACTERS_MAX = 300
-STEPS_MAX = 8
+STEPS_MIN = 5
+"""Fewer lines could not show the first call, a gap, and the last call with both of its replies."""
 LINES_MIN = 2
 """An explanation always has its sentence and its faults."""
 
@@ -44,13 +50,15 @@ def explain_violations(check: CheckResult) -> list[Explanation]:
 
 
 def explanation_lines(explanations: Sequence[Explanation], lines_max: int) -> list[str]:
-    """Fit the explanations into `lines_max` lines. Steps are left out first, and then whole explanations."""
-    shown = explanations[: (lines_max - 1) // LINES_MIN]
-    spare_lines = lines_max - 1 - LINES_MIN * len(shown)
+    """Fit the explanations into `lines_max` lines. A service's second one appears only if all have room for steps."""
+    services = len({service_of(explanation.guarantee) for explanation in explanations})
+    count = min(max(services, lines_max // (LINES_MIN + STEPS_MIN)), (lines_max - 1) // LINES_MIN)
+    shown = explanations[:count]
+    spare_lines = lines_max - LINES_MIN * len(shown) - (1 if len(explanations) > count else 0)
     lines = []
-    for position, explanation in enumerate(shown):
-        share = max(spare_lines // (len(shown) - position), min(spare_lines, 3))
-        steps = _abridge(explanation.steps, min(share, STEPS_MAX))
+    for position, explanation in enumerate(shown, 1):
+        reserved = sum(min(len(later.steps), STEPS_MIN) for later in shown[position:])
+        steps = _abridge(explanation.steps, max(spare_lines - reserved, min(spare_lines, STEPS_MIN)))
         spare_lines -= len(steps)
         lines += [explanation.sentence, *(f"  {line}" for line in (*steps, explanation.faults))]
     if others := explanations[len(shown) :]:
@@ -65,11 +73,19 @@ def faults_concerning(witness: Witness, faults: Sequence[FaultPeriod]) -> list[F
     return sorted([*of_nodes(faults), *of_holders], key=lambda fault: fault.start_ns)
 
 
+def number_steps(witness: Witness) -> list[str]:
+    """Return the lines of a story. An excerpt of a program gets no numbers, so that it stays Python."""
+    return [step if witness.program else f"{number}. {step}" for number, step in enumerate(witness.story, 1)]
+
+
 def _abridge(steps: Sequence[str], count: int) -> Sequence[str]:
-    """Keep the first step, which usually stores the data, and the last ones. Their numbers show the gap."""
+    """Keep the first call, which usually stores the data, and the last steps."""
     if len(steps) <= count:
         return steps
-    return [steps[0], *steps[1 - count :]] if count > 1 else []
+    if count < STEPS_MIN:
+        return []
+    first_call = [step for step in steps[: 2 - count] if not step.startswith("#")][:1]
+    return [*first_call, "...", *steps[len(first_call) + 1 - count :]]
 
 
 def _explain_run(check: CheckResult) -> Iterator[Explanation]:
@@ -93,17 +109,23 @@ def _explain(guarantee: str, witnesses: Sequence[Witness], all_faults: Sequence[
     service = service_of(guarantee)
     calls = sorted({call.invoked: call for call in witness.operations}.values(), key=_ended_ns)
     faults = faults_concerning(witness, all_faults)
-    since_ns = min((call.invoked_ns for call in calls), default=None) if witness.since_ns is None else witness.since_ns
-    seen_ns = max(map(_ended_ns, calls), default=None) if witness.seen_ns is None else witness.seen_ns
     steps = witness.story or [f"{describe_moment(faults, _ended_ns(call))}: {describe_call(call)}" for call in calls]
     text = shorten(witness.text.removeprefix(f"{service}: "), TEXT_CHARACTERS_MAX)
     others = " (one of several cases)" if len(witnesses) > 1 else ""
     return Explanation(
         guarantee,
         f"{guarantee or 'A guarantee'} was violated{others}: {text}",
-        [f"{number}. {shorten(step, STEP_CHARACTERS_MAX)}" for number, step in enumerate(steps, 1)],
-        describe_preceding_faults(faults, since_ns, seen_ns),
+        [shorten(step, STEP_CHARACTERS_MAX) for step in number_steps(witness._replace(story=steps))],
+        _describe_faults(witness, calls, faults),
     )
+
+
+def _describe_faults(witness: Witness, calls: Sequence[Operation], faults: Sequence[FaultPeriod]) -> str:
+    if witness.seen_ns is None and len(calls) == 1:  # What contradicts the call, such as an expiry, may come later.
+        return describe_surrounding_faults(faults, _ended_ns(calls[0]))
+    since_ns = min((call.invoked_ns for call in calls), default=None) if witness.since_ns is None else witness.since_ns
+    seen_ns = max(map(_ended_ns, calls), default=None) if witness.seen_ns is None else witness.seen_ns
+    return describe_preceding_faults(faults, since_ns, seen_ns)
 
 
 def _ended_ns(call: Operation) -> int:

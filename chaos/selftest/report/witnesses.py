@@ -29,6 +29,7 @@ OPERATIONS_MAX = 10
 BANDS_MAX = 20
 """A chart shows at most this many faults, the latest ones."""
 TEXT_CHARACTERS_MAX = 400
+PROGRAM_CHARACTERS_MAX = 100_000
 VALUE_CHARACTERS_MAX = 200
 LABEL_VALUE_CHARACTERS_MAX = 24
 INSTANT_STEPS = 0.9
@@ -64,6 +65,9 @@ def draw_witness(page: Page, witness: Witness, faults: Sequence[FaultPeriod], re
     text = shorten(witness.text, TEXT_CHARACTERS_MAX)
     steps = [element("li", shorten(step, TEXT_CHARACTERS_MAX)) for step in witness.story]
     account = element("ol", steps) if steps else element("p", text)
+    if witness.program:
+        whole = details("The whole program", element("pre", shorten(witness.program, PROGRAM_CHARACTERS_MAX)))
+        account = element("div", element("pre", "\n".join(witness.story)), whole)
     title = (
         [element("h3", shorten(witness.headline, TEXT_CHARACTERS_MAX)), account]
         if witness.headline

@@ -122,6 +122,8 @@ class Violation(NamedTuple):
     text: str
     operations: Sequence[Operation] = ()
     """The operations that the text refers to. The last of them contradicts the others."""
+    seen_ns: int | None = None
+    """When a census showed the violation, which may be long after the operations."""
 
 
 class HolderChange(NamedTuple):

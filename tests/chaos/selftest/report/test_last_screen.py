@@ -67,6 +67,24 @@ def test_a_group_explains_its_violation_with_its_own_faults():
     assert "(group first)" in screen and "after the kill of n1" in screen
 
 
+def test_a_service_that_broke_a_guarantee_of_the_cluster_is_not_ok():
+    screen = last_screen(replace(check_of(KEPT), blamed_services={"kv": "nodes-clean"}))
+    assert re.search("kv +violation +broke nodes-clean", screen)
+
+
+def test_a_single_call_does_not_rule_out_later_faults():
+    witness = Witness("it expired early", history_of(KEPT).operations[:1], guarantee="kv-expires")
+    assert "Then came the kill of n1" in last_screen(check_of(KEPT).with_findings([witness], [], lost=0))
+
+
+def test_each_failed_sequence_is_printed_as_python():
+    witnesses = [Witness("differs", (), name, [f"await {name}()"], program=f"import {name}") for name in "ab"]
+    check = check_of(KEPT).with_findings(witnesses, [], lost=0)
+    assert all(f"\n    await {name}()\n" in format_summary(check) for name in "ab")
+    assert "import b" in format_summary(check, verbose=True) and "import b" not in format_summary(check)
+
+
+@pytest.mark.long
 def test_every_service_gets_an_explanation_however_many_guarantees_fail():
     story = [f"step\n{number}" for number in range(100)]
     witnesses = [

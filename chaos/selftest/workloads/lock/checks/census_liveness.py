@@ -64,7 +64,9 @@ def _check_deadlines(evidence: Evidence, censuses: Sequence[Census]) -> None:
         if _outlasts_pulses(overdue) or (evidence.is_strict and is_prompt and late_ms >= FREED_WITHIN_MS):
             state = "held the lock" if claim.token else "waited"
             text = f"still {state} {late_ms:,} ms after its time was up, while shard {call.shard} kept committing"
-            evidence.report_claim(Invariant.LATE if claim.token else Invariant.QUEUE, claim, text, call)
+            evidence.report_claim(
+                Invariant.LATE if claim.token else Invariant.QUEUE, claim, text, call, seen_in=overdue[0]
+            )
 
 
 def _check_delays(evidence: Evidence, censuses: Sequence[Census]) -> None:
@@ -105,7 +107,7 @@ def _check_final_state(evidence: Evidence, censuses: Sequence[Census]) -> None:
     waited_s = (final[-1].started_ns - final[0].done_ns) / 1e9
     text = f"was still there {waited_s:.0f} s after all clients had stopped, although its shard answered"
     for claim, call in evidence.with_calls(final[-1].claims):
-        evidence.report_claim(Invariant.LATE, claim, text, call)
+        evidence.report_claim(Invariant.LATE, claim, text, call, seen_in=final[-1])
     for name in final[-1].delays_ms:
         evidence.report(Invariant.DELAY, name, f"its lock-delay {text}")
 

@@ -51,16 +51,18 @@ def _check_lock(evidence: Evidence, census: Census, claims: Sequence[Claim]) -> 
     held = [call.lock_request for call in holders]
     if not _can_hold_together(held):
         evidence.report_claim(
-            Invariant.OVERLAP, claims[0], f"had conflicting holders at index {census.index}", *holders
+            Invariant.OVERLAP, claims[0], f"had conflicting holders at index {census.index}", *holders, seen_in=census
         )
     for ahead, behind in pairwise(claim for claim in claims if not claim.token):
         if ahead.queue_index > behind.queue_index:
-            evidence.report_claim(Invariant.QUEUE, behind, f"was queued behind {ahead}, which asked later", *waiters)
+            evidence.report_claim(
+                Invariant.QUEUE, behind, f"was queued behind {ahead}, which asked later", *waiters, seen_in=census
+            )
     if waiters and census.is_complete and claims[0].name not in census.delays_ms:
         request = waiters[0].lock_request
         if request.mode != EXCLUSIVE and _can_hold_together([*held, request]):
             text = f"was first in the queue at index {census.index}, although it could have shared the lock"
-            evidence.report_claim(Invariant.QUEUE, claims[len(holders)], text, *holders, waiters[0])
+            evidence.report_claim(Invariant.QUEUE, claims[len(holders)], text, *holders, waiters[0], seen_in=census)
 
 
 def _renewed_until_ms(evidence: Evidence, census: Census, lease: int) -> int:
@@ -78,11 +80,11 @@ def _check_lease_length(evidence: Evidence, census: Census, claim: Claim, call: 
     ttl_ms = call.lock_request.ttl_ms
     if claim.remaining_ms > ttl_ms:
         text = f"had {claim.remaining_ms} ms left of a TTL of {ttl_ms} ms"
-        evidence.report_claim(Invariant.LATE, claim, text, call)
+        evidence.report_claim(Invariant.LATE, claim, text, call, seen_in=census)
     missing_ms = _renewed_until_ms(evidence, census, claim.lease) - (census.time_ms + claim.remaining_ms)
     if missing_ms > 0:
         text = f"had at least {missing_ms} ms less left than an acknowledged renewal had given it"
-        evidence.report_claim(Invariant.RENEWAL, claim, text, call)
+        evidence.report_claim(Invariant.RENEWAL, claim, text, call, seen_in=census)
 
 
 def _check_not_released(evidence: Evidence, census: Census, claim: Claim, call: Operation) -> None:
@@ -95,7 +97,7 @@ def _check_not_released(evidence: Evidence, census: Census, claim: Claim, call: 
         is_in_between = call.done_ns < release.invoked_ns and release.done_ns < census.started_ns
         if release.type == "ok" and is_in_between and not is_only_for_waiter:
             text = "still held the lock after its release was acknowledged"
-            evidence.report_claim(Invariant.RELEASE, claim, text, call, release)
+            evidence.report_claim(Invariant.RELEASE, claim, text, call, release, seen_in=census)
 
 
 def _check_leftover(evidence: Evidence, census: Census, claim: Claim, call: Operation) -> None:
@@ -113,7 +115,7 @@ def _check_leftover(evidence: Evidence, census: Census, claim: Claim, call: Oper
     ]
     if len(renewals) > LEFTOVER_RENEWALS_MAX:
         text = f"was renewed {len(renewals)} times after its acquire had failed"
-        evidence.report_claim(Invariant.LEFTOVER, claim, text, call, renewals[-1])
+        evidence.report_claim(Invariant.LEFTOVER, claim, text, call, renewals[-1], seen_in=census)
 
 
 def _check_continuity(evidence: Evidence, before: Census, after: Census, claim: Claim, call: Operation) -> None:
@@ -123,7 +125,7 @@ def _check_continuity(evidence: Evidence, before: Census, after: Census, claim: 
         if before.leader != after.leader:
             invariant = Invariant.FAILOVER
             text += f", when {after.leader} had replaced {before.leader} as the leader of shard {after.shard}"
-        evidence.report_claim(invariant, claim, text, call)
+        evidence.report_claim(invariant, claim, text, call, seen_in=after)
 
     deadline_ms = before.time_ms + claim.remaining_ms
     successor = find_successor(claim, after)

@@ -99,20 +99,24 @@ class Evidence:
         """Return whether a call asked for several locks. The history records its outcome for each of them."""
         return self._locks_per_attempt[acquire.lock_request.lease, acquire.lock_request.attempt] > 1
 
-    def report(self, invariant: Invariant, name: str, text: str, *operations: Operation) -> None:
+    def report(
+        self, invariant: Invariant, name: str, text: str, *operations: Operation, seen_in: Census | None = None
+    ) -> None:
         """Record a violation for the lock `name`. `text` describes it, and `operations` are its proof."""
-        self.violations.append(Violation(invariant, name, text, operations))
+        self.violations.append(Violation(invariant, name, text, operations, seen_in.done_ns if seen_in else None))
 
     def report_undecided(self, invariant: Invariant, text: str) -> None:
         """Record what would be a violation if the test machine had not lagged."""
         self.undecided.append((invariant, blame_machine(text)))
 
-    def report_claim(self, invariant: Invariant, claim: Claim, text: str, *operations: Operation) -> None:
+    def report_claim(
+        self, invariant: Invariant, claim: Claim, text: str, *operations: Operation, seen_in: Census
+    ) -> None:
         """Record a violation whose `text` has the claim as its subject, unless an earlier census has shown it."""
         key = (invariant, claim.name, claim.lease, claim.attempt)
         if key not in self._reported_claims:
             self._reported_claims.add(key)
-            self.report(invariant, claim.name, f"{claim} {text}", *operations)
+            self.report(invariant, claim.name, f"{claim} {text}", *operations, seen_in=seen_in)
 
     def with_calls(self, claims: Iterable[Claim]) -> Iterator[tuple[Claim, Operation]]:
         """Yield each claim with its acquire. One that an earlier run left in the cluster has none, and is skipped."""

@@ -21,9 +21,13 @@ FAULT_CLAUSES = {"pause-holder": "was paused", "cut-holder": "was partitioned fr
 
 def to_witness(violation: Violation, evidence: Evidence, faults: Sequence[Event]) -> Witness:
     """Return a violation for the reports. A stale write or an overlap gets a story. `faults` are the history's."""
-    invariant, name, text, proof = violation
+    invariant, name, text, proof, seen_ns = violation
     witness = Witness(
-        f"{invariant}: {name}: {text}", proof, INVARIANTS[invariant], guarantee=GUARANTEE_OF[invariant].name
+        f"{invariant}: {name}: {text}",
+        proof,
+        INVARIANTS[invariant],
+        guarantee=GUARANTEE_OF[invariant].name,
+        seen_ns=seen_ns,
     )
     if invariant is Invariant.FENCE and proof and proof[-1].f == "put" and proof[-1].type == "ok":
         return _tell_stale_write(witness, evidence, faults)

@@ -75,3 +75,8 @@ def test_strict_timing_also_covers_a_holder_that_was_not_killed(freed_ms, violat
 @pytest.mark.parametrize(("ending", "shards"), [("", [1]), ("A/5/0 final=yes", [1]), ("final=yes", [])])
 def test_expiry_is_undecided_until_a_final_census_is_empty(ending, shards):
     assert unfinished_shards(play(f"{HELD} 1200 census {ending}").check().evidence) == shards
+
+
+def test_a_violation_is_dated_by_the_census_that_showed_it():
+    (violation,) = play(HELD + "300 force 300; 900 census A/5/200").check().violations
+    assert violation.seen_ns >= 900_000_000 > violation.operations[-1].done_ns
