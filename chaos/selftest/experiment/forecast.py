@@ -14,20 +14,26 @@ from tenfold.cluster.renamed import standard_fault_name
 START_S = 8.0
 FAULT_S = 8.0
 """One fault or round, with the recovery from it."""
-SLOWDOWN_WITH_MANY_WORKLOADS = 2.0
+SLOWDOWN_WITH_MANY_WORKLOADS = 2.5
 
 CHECKING = Phase("checking the history", 4.0)
 READING_BACK = Phase("reading the data back", 6.0, CHECKING.remaining_s)
 HEALING = Phase("healing the cluster", 4.0, READING_BACK.remaining_s)
 
 
+def _slowdown(options: Options) -> float:
+    return SLOWDOWN_WITH_MANY_WORKLOADS if options.has_many_workloads else 1.0
+
+
 def starting_phase(options: Options) -> Phase:
-    return Phase("preparing the cluster and the clients", START_S, fault_phases(options)[0].remaining_s)
+    return Phase(
+        "preparing the cluster and the clients", START_S * _slowdown(options), fault_phases(options)[0].remaining_s
+    )
 
 
 def fault_phases(options: Options) -> list[Phase]:
     """Return the phase of the scheduled faults, if the run has one, and then one for each fault that has rounds."""
-    fault_s = FAULT_S * (SLOWDOWN_WITH_MANY_WORKLOADS if options.has_many_workloads else 1)
+    fault_s = FAULT_S * _slowdown(options)
     parts: list[tuple[str, float]] = []
     if options.has_schedule:
         kinds = [name for name in options.faults if not fault_named(name).rounds]

@@ -2,6 +2,7 @@
 
 import itertools
 import json
+from pathlib import Path
 
 import pytest
 
@@ -124,3 +125,11 @@ def test_only_an_outage_excuses_the_error_of_a_probe(code, message, is_excused):
 def test_background_work_is_required_only_by_its_name(check):
     staged = [("ok", probe.name, {}) for probe in probes_by_workload(["kv"])["kv"] if not probe.background]
     assert [check("--require", name, probes=staged)[0] for name in ("all", "kv-swept")] == [0, 2]
+
+
+def test_the_guide_lists_each_guarantee_that_require_all_leaves_out():
+    guide = (Path(__file__).parents[3] / "docs/guides/chaos.md").read_text(encoding="utf-8")
+    table = guide.partition("| not included in `all`")[2].partition("\n\n")[0]
+    left_out = [name for name, guarantee in guarantees_of(HEADINGS_BY_WORKLOAD).items() if not guarantee.is_in_all]
+    for name in left_out:
+        assert f"`{name}`" in table or f"`SERVICE-{name.partition('-')[2]}`" in table, name
