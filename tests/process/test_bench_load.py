@@ -123,7 +123,7 @@ async def test_small_nodes_are_the_limit_and_a_hot_key_is_named(tmp_path):
 @pytest.mark.extended
 async def test_every_node_leads_as_many_shards_as_the_others():
     plan = Plan(default_load("lock"), "", 1, seconds=0.1, rounds=1, clients=1, node_cpu=None, is_temporary=True)
-    async with LocalCluster(6, replicas=1, shards=12) as cluster:  # The hash ring gives each node one or three.
+    async with LocalCluster(6, replicas=1, shards=12) as cluster:
         (curve,), _ = await measure_clusters([cluster], plan)
     leaders = Counter(shard.leader for shard in curve.rounds[0].utilization.shards.values())
     assert list(leaders.values()) == [2] * 6

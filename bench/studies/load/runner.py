@@ -26,7 +26,6 @@ from tenfold.bench.studies.load.zones import Placement, ZoneSurvey
 from tenfold.client.cli.output import Exit, fail, note
 from tenfold.client.client import Client
 from tenfold.client.clusters import create_client
-from tenfold.client.core.tasks import map_concurrently
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.local_cluster import LocalCluster
@@ -66,8 +65,6 @@ class Plan:
 
 async def measure_clusters(clusters: Sequence[ClusterHandle], plan: Plan) -> tuple[list[Curve], list[Placement]]:
     """Measure the latencies of the clusters' zones, if they have any, and then their curves."""
-    if plan.is_temporary:
-        await map_concurrently(_balance, clusters, len(clusters))
     ramps, placements = [], []
     async with AsyncExitStack() as stack:
         for cluster in clusters:
@@ -80,15 +77,6 @@ async def measure_clusters(clusters: Sequence[ClusterHandle], plan: Plan) -> tup
                 ramp.run_pids = [pid for side in watched for pid in (*side.node_pids.values(), *side.generator_pids)]
         await measure_in_turns(ramps, plan.rounds, is_peak_only=plan.is_peak_only)
     return [ramp.curve for ramp in ramps], placements
-
-
-async def _balance(cluster: ClusterHandle) -> None:
-    """Spread the replicas and the leaders evenly, since the busiest node limits a cluster.
-
-    With twelve shards, the hash ring alone gives one node up to four times as many replicas as another.
-    """
-    if len(cluster.nodes) > cluster.settings.replication_factor:
-        await cluster.rebalance()
 
 
 async def _prepare_cluster(

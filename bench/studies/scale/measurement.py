@@ -94,7 +94,6 @@ async def measure(testbed: Testbed, effort: Effort) -> Measurement:
         keys.append(key := data.next_key())
         await testbed.client.kv.put(key, data.value)
 
-    await testbed.rebalance()  # The hash ring alone leaves a node up to one replica above the mean.
     await map_concurrently(write, range(WARM_UP_WRITES_PER_CALLER * callers), callers)
     await _wait_until_idle(testbed)
     start = await _read_work(testbed)

@@ -37,7 +37,7 @@ PLACEMENT = (
     Column("ideal", "ideal_moved_share", ".1%"),
 )
 METHOD = (
-    f"Each cluster is rebalanced first. Each key has {REPLICAS} replicas, and one client runs {CALLERS_PER_NODE} "
+    f"Each cluster starts balanced. Each key has {REPLICAS} replicas, and one client runs {CALLERS_PER_NODE} "
     "callers for each node. Messages are Raft's, and one can carry many writes. A frame is one write to a peer's "
     "stream. The idle figures are per node. Throughput is projected, not measured: it assumes a core for each node, "
     "and no limit of the disk, the network or the clients."

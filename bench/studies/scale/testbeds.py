@@ -73,11 +73,15 @@ def measure_simulated(nodes: int, shards: int, effort: Effort) -> Measurement:
         min(effort.idle_s, SIMULATED_IDLE_S_MAX), min(effort.writes_per_caller, SIMULATED_WRITES_PER_CALLER_MAX)
     )
 
+    async def measure_when_even(testbed: _SimulatedTestbed) -> Measurement:
+        await testbed.rebalance()  # Unlike a real cluster, a simulated one starts with the ring's uneven placement.
+        return await measure(testbed, effort)
+
     async def main() -> Measurement:
         testbed = _SimulatedTestbed(cluster)
         try:
             await testbed.start()
-            return await loop.start(cluster.client_processes[0], measure(testbed, effort), "measurement")
+            return await loop.start(cluster.client_processes[0], measure_when_even(testbed), "measurement")
         finally:
             await cluster.close()
 
