@@ -20,6 +20,7 @@ class RoundTrips:
 
     def __init__(self, monotonic: Callable[[], float]) -> None:
         self.by_peer: defaultdict[str, Histogram] = defaultdict(Histogram)
+        self.shortest_s: dict[str, float] = {}  # by peer; unlike the others, it does not grow with the load
         self._monotonic = monotonic
         self._latest: dict[str, tuple[int, float]] = {}  # when a peer's last round trip ended, and its seconds
         self._offsets_us: dict[str, int] = {}  # a peer's last timestamp, minus the local clock at its arrival
@@ -48,6 +49,7 @@ class RoundTrips:
         if 0 < frame.echo_us <= now_us:
             seconds = (now_us - frame.echo_us) / MICROSECONDS_PER_S
             self.by_peer[peer].observe(seconds)
+            self.shortest_s[peer] = min(seconds, self.shortest_s.get(peer, seconds))
             self._latest[peer] = (now_us, seconds)
 
     def recent_s(self, *, within_s: float) -> dict[str, float]:

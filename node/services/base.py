@@ -65,6 +65,9 @@ class MaintainedService(Protocol):
 class FencedService(Protocol):
     """The service that issues the fencing tokens that any command may carry. Its state machine is a `LockHolders`."""
 
+    def is_renewal(self, command: Command) -> bool:
+        """Return whether a command of any service renews a lease, and so must not be delayed."""
+
     def validate_fences(
         self, request: Request, shard: int, shards: int, writes: Set[bytes] | None
     ) -> Set[bytes] | None:

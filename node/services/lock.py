@@ -137,6 +137,10 @@ class Service:
             self._check_fields(getattr(query, kind), kind, shard, shards)
         return query
 
+    def is_renewal(self, command: object) -> bool:
+        """Return whether a command of any service renews a lease."""
+        return isinstance(command, LockCommand) and (command.HasField("renew") or bool(command.join.renewals))
+
     def validate_fences(
         self, request: Request, shard: int, shards: int, writes: Set[bytes] | None
     ) -> Set[bytes] | None:

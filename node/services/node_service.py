@@ -343,6 +343,7 @@ class NodeService:
                 raise invalid("fences", f"not supported by {sub.capability!r}")
         proposal = Proposal(latch, request, command, writes)
         proposal.runs_on_leader = runs_on_leader
+        proposal.may_be_held = not (runs_on_leader or self._lock_service.is_renewal(command))
         return proposal
 
     def _start_read(self, replica: Replica, read: Read, consistency: int) -> Ticket:

@@ -312,6 +312,7 @@ class SimCluster:
             clock=clock,
             random=random.Random(host.rng.random()),
             spawn=self.spawn,
+            busy_s=host.busy_s,
             boot_id=f"boot-{host.storage.boots}",
         )
 

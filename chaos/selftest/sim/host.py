@@ -56,3 +56,7 @@ class Host:
     @property
     def ip(self) -> str:
         return self.address.partition(":")[0]
+
+    def busy_s(self) -> float | None:
+        """Serve the port of this name. A host with a slow CPU is always busy, so its leaders batch under load."""
+        return self.clock.monotonic() if self.clock_read_cost_s else None
