@@ -196,13 +196,13 @@ class KvMachine:
         return command
 
     def read_ahead(
-        self, commands: Sequence[KvCommand | PlainPuts], pulse_ms: int | None, view: ReadView
+        self, commands: Sequence[KvCommand | PlainPuts], pulse: Stamp | None, view: ReadView
     ) -> Pieces[None]:
         """Cache the headers of the large records that the next entry deletes, compares or expires."""
-        if pulse_ms is None:
+        if pulse is None:
             keys = [key for command in commands if not isinstance(command, dict) for key in _keys_read_by(command)]
         else:
-            keys = self.keys_due(view, pulse_ms, self._limits.pulse_keys_max)
+            keys = self.keys_due(view, pulse.time_ms, pulse.limit_pulse(self._limits.pulse_keys_max))
         if len(keys) < _READ_AHEAD_KEYS_MIN:
             return
         if len(self._large_headers) + len(keys) > _CACHED_HEADERS_MAX:
@@ -472,7 +472,7 @@ class KvMachine:
             return
         expired = []
         due = view.scan(_expiry_key(from_ms), _expiry_key(stamp.time_ms + 1)) if from_ms <= stamp.time_ms else ()
-        for expiry_key, _ in list(islice(due, self._limits.pulse_keys_max)):
+        for expiry_key, _ in list(islice(due, stamp.limit_pulse(self._limits.pulse_keys_max))):
             view.delete(expiry_key)
             key = expiry_key[_EXPIRY_KEY_HEADER.size :]
             from_ms = _expiry_time_of(expiry_key)

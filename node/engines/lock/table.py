@@ -272,7 +272,7 @@ class LockTable:
         is removed over several pulses. Until the last one it stays in the table, but it cannot be used.
         """
         now_ms = stamp.time_ms
-        budget = self.limits.pulse_keys_max
+        budget = stamp.limit_pulse(self.limits.pulse_keys_max)
         while budget > 0 and (lease_id := self.lease_deadlines.due(now_ms)) is not None:
             budget -= 1  # The lease itself counts, so that leases without claims also use up the budget.
             budget = self.end_lease(self.leases[lease_id], stamp, view, expired=True, budget=budget)

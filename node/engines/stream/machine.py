@@ -22,7 +22,7 @@ from tenfold.node.engines.stream.keys import INT64, prefix_range
 from tenfold.node.engines.stream.partition import DELETE_COST_BYTES, Partition, retention_limits
 from tenfold.node.engines.stream.partition_log import PartitionLog
 from tenfold.node.replication.state_machine.deadlines import Deadlines
-from tenfold.node.replication.state_machine.interface import Stamp
+from tenfold.node.replication.state_machine.interface import PULSE_BYTES_PER_KEY, Stamp
 from tenfold.node.replication.state_machine.wipe import WipeBatch
 from tenfold.proto.gen.reset_pb2 import RestoredRows, ShardWipe
 from tenfold.proto.gen.stream_pb2 import (
@@ -273,8 +273,8 @@ class StreamMachine:
         return due_ms
 
     def pulse(self, stamp: Stamp, view: View) -> None:
-        """Delete up to `DELETE_STEP_BYTES` of expired batches."""
-        budget_bytes = DELETE_STEP_BYTES
+        """Delete up to `DELETE_STEP_BYTES` of expired batches, or less in a small pulse."""
+        budget_bytes = min(DELETE_STEP_BYTES, stamp.pulse_keys_max * PULSE_BYTES_PER_KEY or DELETE_STEP_BYTES)
         while budget_bytes > 0 and (name := self._expiries.due(stamp.time_ms)) is not None:
             budget_bytes = self._partitions[name].delete_expired(stamp.time_ms, budget_bytes, view)
 

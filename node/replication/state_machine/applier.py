@@ -80,6 +80,7 @@ class Applier:
         self.sessions = Sessions(limits)
         self.fences = Fences(limits)
         self.time_ms = 0
+        self.is_expiry_behind = False  # The last pulse has left something due. This only sizes the next ones.
         # The state machine of the lock service, if the shard has one, is recognised by its method `check_holder`.
         lock_machine = next((machine for machine in machines.values() if hasattr(machine, "check_holder")), None)
         self._lock_holders = cast("LockHolders | None", lock_machine)
@@ -102,6 +103,7 @@ class Applier:
         self.feed.load(self._views["feed"])
         assert time_ms >= self.sessions.newest_ms, "shard time is stored with the applied index and never goes back"
         self.time_ms = time_ms
+        self.is_expiry_behind = False
 
     @property
     def session_view(self) -> View:
@@ -116,7 +118,7 @@ class Applier:
             payload = EntryPayload.FromString(entry.payload)
             entry.parsed = ParsedEntry(payload, [None] * len(payload.requests))
         parsed: ParsedEntry = entry.parsed
-        pulse_ms = max(self.time_ms, parsed.payload.time_ms) if entry.kind == _PULSE else None
+        pulse = self._stamp_of(entry, parsed.payload) if entry.kind == _PULSE else None
         for name, machine in self._read_ahead_machines.items():
             commands = []
             for position, request in enumerate(parsed.payload.requests):
@@ -124,7 +126,7 @@ class Applier:
                     if parsed.commands[position] is None:
                         parsed.commands[position] = self.machines[name].parse(request.body)
                     commands.append(parsed.commands[position])
-            yield from machine.read_ahead(commands, pulse_ms, self._views[name])
+            yield from machine.read_ahead(commands, pulse, self._views[name])
 
     def apply(self, entry: Entry, *, want_results: bool) -> list[Outcome] | None:
         """Apply one committed entry. With `want_results`, return one outcome per request, in order.
@@ -135,9 +137,8 @@ class Applier:
             return [] if want_results else None
         parsed: ParsedEntry | None = entry.parsed
         payload = parsed.payload if parsed is not None else EntryPayload.FromString(entry.payload)
-        if payload.time_ms > self.time_ms:
-            self.time_ms = payload.time_ms
-        stamp = Stamp(entry.index, entry.term, self.time_ms, payload.wall_ms)
+        stamp = self._stamp_of(entry, payload)
+        self.time_ms = stamp.time_ms
         changes: ChangesByService = {}
         outcomes: list[Outcome] = []
 
@@ -157,6 +158,10 @@ class Applier:
         if groups:
             self.feed.append(entry.index, groups)
         return outcomes if want_results else None
+
+    def _stamp_of(self, entry: Entry, payload: EntryPayload) -> Stamp:
+        time_ms = max(self.time_ms, payload.time_ms)
+        return Stamp(entry.index, entry.term, time_ms, payload.wall_ms, pulse_keys_max=payload.pulse_keys_max)
 
     def _apply_request(
         self, request: Request, command: Command | None, position: int, stamp: Stamp, changes: ChangesByService
@@ -242,8 +247,9 @@ class Applier:
         for name, machine in self.machines.items():
             stamp.changes = changes.setdefault(name, [])
             machine.pulse(stamp, self._views[name])
-        self.sessions.pulse(stamp.time_ms, self._views["session"])
-        self.fences.pulse(stamp.time_ms, self._views["fence"])
+        self.sessions.pulse(stamp, self._views["session"])
+        self.fences.pulse(stamp, self._views["fence"])
+        self.is_expiry_behind = self.pulse_due(stamp.time_ms)
 
     def _apply_wipe(self, command: ShardWipe, stamp: Stamp, changes: ChangesByService) -> Outcome:
         """Delete a batch from every state machine, and store the command's mark if all of them are empty now.

@@ -25,6 +25,9 @@ Command: TypeAlias = Any
 Query: TypeAlias = Any
 Answer: TypeAlias = Any
 
+PULSE_BYTES_PER_KEY = 4096
+"""A state machine that limits its pulses in bytes counts this many as one key."""
+
 
 @dataclass(slots=True, eq=False)
 class Stamp:
@@ -40,6 +43,12 @@ class Stamp:
     """The identity of the client that sent the command."""
     changes: list[tuple[bytes, bytes]] = field(default_factory=list)
     """The state machine appends a (key, encoded event) pair per change, for the feed that watches read."""
+    pulse_keys_max: int = 0
+    """The size that the leader has given this pulse (see expiry_budget.py), or 0."""
+
+    def limit_pulse(self, keys_max: int) -> int:
+        """Return how many keys this pulse may expire in a state machine whose own limit is `keys_max`."""
+        return min(keys_max, self.pulse_keys_max or keys_max)
 
 
 class StateMachine(Protocol):
@@ -93,8 +102,8 @@ class PreloadingMachine(Protocol):
 class ReadAheadMachine(Protocol):
     """A state machine for which one small entry can mean reading much stored data."""
 
-    def read_ahead(self, commands: Sequence[Command], pulse_ms: int | None, view: ReadView) -> Pieces[None]:
-        """Cache what the next entry will read. It has `commands`, or is a pulse at the shard time `pulse_ms`.
+    def read_ahead(self, commands: Sequence[Command], pulse: Stamp | None, view: ReadView) -> Pieces[None]:
+        """Cache what the next entry will read. It has `commands`, or is a pulse with the stamp `pulse`.
 
         The entry's results must be the same if this is left out or abandoned.
         """

@@ -23,6 +23,7 @@ from tenfold.cluster.errors import Code
 from tenfold.cluster.limits import Limits
 from tenfold.cluster.ports import ReadView, View
 from tenfold.node.replication.state_machine.deadlines import Deadlines
+from tenfold.node.replication.state_machine.interface import Stamp
 
 _KEY = struct.Struct(">QQ")  # Session, sequence.
 _RECORD = struct.Struct(">QQQH")  # Low-water mark, shard time, log index, code.
@@ -111,10 +112,11 @@ class Sessions:
         """Return whether a session has expired."""
         return self._deadlines.due(now_ms) is not None
 
-    def pulse(self, time_ms: int, view: View) -> None:
+    def pulse(self, stamp: Stamp, view: View) -> None:
         """Remove expired sessions, each as a whole, until about `pulse_keys_max` keys are deleted."""
         deleted = 0
-        while deleted < self._limits.pulse_keys_max and (session_id := self._deadlines.due(time_ms)) is not None:
+        keys_max = stamp.limit_pulse(self._limits.pulse_keys_max)
+        while deleted < keys_max and (session_id := self._deadlines.due(stamp.time_ms)) is not None:
             deleted += self._drop(session_id, view)
 
     def _drop(self, session_id: int, view: View) -> int:
