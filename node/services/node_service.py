@@ -188,6 +188,8 @@ class NodeService:
         else:
             tickets = [self._start_or_reject(sub, request.principal, context, latch) for sub in subs]
         latch.count_down()
+        if len(tickets) > 1:
+            self._ready_loop.waves.release_if_urgent(tickets)
         try:
             await latch.wait(timeout_s)
         except asyncio.CancelledError:
