@@ -22,7 +22,8 @@ from tenfold.cluster.ports import Clock
 from tenfold.cluster.types import META_SHARD
 from tenfold.node.replication.congestion import Congestion
 from tenfold.node.replication.disk_timer import DiskTimer
-from tenfold.node.replication.replica import Replica
+from tenfold.node.replication.expiry_budget import ExpiryBudget
+from tenfold.node.replication.replica import PULSE, Replica
 from tenfold.node.replication.rests import rest_after
 from tenfold.node.storage.view import NodeState, StateBatch
 from tenfold.node.transport.wake import WakeSignal
@@ -54,6 +55,7 @@ class ApplyScheduler:
         state: NodeState,
         batch: StateBatch,
         congestion: Congestion,
+        expiry_budget: ExpiryBudget,
         disk_timer: DiskTimer,
         wake: WakeSignal,
         clock: Clock,
@@ -62,6 +64,7 @@ class ApplyScheduler:
         self._state = state
         self._batch = batch
         self._congestion = congestion
+        self._expiry_budget = expiry_budget
         self._disk_timer = disk_timer
         self._wake = wake
         self._clock = clock
@@ -158,8 +161,11 @@ class ApplyScheduler:
             replica = next(iter(replicas))
             to_apply = replica.to_apply
             while to_apply:
+                is_pulse = to_apply[0].kind == PULSE
                 self._advance(replica, now)
-                now = self._clock.monotonic()
+                before, now = now, self._clock.monotonic()
+                if is_pulse:
+                    self._expiry_budget.note_work(now - before)
                 if now >= deadline:
                     break
             replica.after_apply()

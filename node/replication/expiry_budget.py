@@ -4,9 +4,10 @@ A *pulse* is the log entry that expires what is due, and a shard gets at most on
 keys, claims or batches that each state machine may expire. The leader writes it into the entry, so all replicas agree.
 A shard is *behind* if its last pulse has left something due.
 
-A pulse is small unless its shard is behind. The replicas of a node that are behind share one full pulse in each tick.
-Followers count too, because they do the same work. A shard may also expire as much as was written to it since its last
-pulse, so that writers cannot outrun expiry.
+A pulse is small unless its shard is behind. The replicas of a node that are behind divide a *budget* among them.
+Followers count too, because they do the same work. The budget starts low and grows up to one full pulse, unless
+applying the pulses takes too much of the node's time. A shard may also expire as much as was written to it since its
+last pulse, so that writers cannot outrun expiry.
 """
 
 from __future__ import annotations
@@ -18,24 +19,53 @@ from tenfold.cluster.limits import Limits
 FEATURE_SIZED_PULSES = "sized pulses"
 """Feature flag: the node applies the field `pulse_keys_max` of a log entry."""
 SMALL_PULSE_KEYS = 64
+PULSE_KEYS_MIN = 16
+"""A smaller pulse would cost more than the keys that it expires."""
 FULL_PULSE = 0
-"""The size of a pulse that only the limits restrict, as all of earlier releases are."""
+"""The size of a pulse that only the limits restrict, like those of earlier releases."""
+
+FIRST_BUDGET = 0.25
+TIME_SHARE_MAX = 0.4
+SAMPLE_S = 0.1
+GROWTH_MAX = 1.5
 
 
 class ExpiryBudget:
     """The budget of one node. `all_support` returns whether every node has a feature."""
 
     def __init__(self, all_support: Callable[[str], bool], limits: Limits) -> None:
-        self.replicas_behind = 0  # The ready loop counts them at each tick.
         self._all_support = all_support
-        self._limits = limits
+        self._keys_max = limits.pulse_keys_max
+        self._budget = FIRST_BUDGET  # As a fraction of a full pulse.
+        self._replicas_behind = 0
+        self._sampled_at = 0.0
+        self._work_s = 0.0
+
+    def note_work(self, work_s: float) -> None:
+        """Count time that was spent on applying a pulse."""
+        self._work_s += work_s
+
+    def tick(self, now: float, replicas_behind: int) -> None:
+        """Adapt the budget to the time that the last pulses took."""
+        self._replicas_behind = replicas_behind
+        elapsed_s = now - self._sampled_at
+        if not replicas_behind:
+            self._budget = FIRST_BUDGET
+        elif elapsed_s >= SAMPLE_S:
+            allowed_s = TIME_SHARE_MAX * elapsed_s
+            factor = allowed_s / max(self._work_s, allowed_s / GROWTH_MAX)
+            self._budget = min(1.0, max(self._budget * factor, PULSE_KEYS_MIN / self._keys_max))
+        else:
+            return
+        self._sampled_at = now
+        self._work_s = 0.0
 
     def size_pulse(self, *, is_behind: bool, written_keys: int) -> int:
         """Return the size of a shard's next pulse."""
         if not self._all_support(FEATURE_SIZED_PULSES):
             return FULL_PULSE
-        keys_max = self._limits.pulse_keys_max
         size = SMALL_PULSE_KEYS
         if is_behind:
-            size = max(size, keys_max // max(1, self.replicas_behind)) + written_keys
-        return size if size < keys_max else FULL_PULSE
+            share = int(self._budget * self._keys_max / max(1, self._replicas_behind))
+            size = max(PULSE_KEYS_MIN, share) + written_keys
+        return size if size < self._keys_max else FULL_PULSE

@@ -3,6 +3,7 @@
 import asyncio
 from collections import Counter
 from dataclasses import replace
+from statistics import median
 
 import pytest
 
@@ -24,6 +25,7 @@ TICK_S = LIMITS.tick_ms / 1000
 @pytest.fixture(autouse=True)
 def small_pulses(monkeypatch):
     monkeypatch.setattr(expiry_budget, "SMALL_PULSE_KEYS", SMALL)
+    monkeypatch.setattr(expiry_budget, "PULSE_KEYS_MIN", 1)
 
 
 def count_expired_keys(node):
@@ -51,14 +53,29 @@ async def expire_keys(world, client, count):
 
 async def test_the_shards_of_a_node_share_one_full_pulse():
     async with ClusterWorld(shards=6, limits=LIMITS) as world, world.client() as client:
-        sizes = await expire_keys(world, client, 1800)
+        sizes = await expire_keys(world, client, 1200)
     assert Counter(sizes).most_common(1)[0][0] == FULL // 6
-    assert sum(sizes[:60]) < 1.5 * 10 * FULL, "the pulses of the first ten ticks"
+    assert sum(sizes[:60]) < 10 * FULL, "the pulses of the first ten ticks"
 
 
 async def test_a_single_shard_that_is_behind_gets_full_pulses():
     async with ClusterWorld(limits=LIMITS) as world, world.client() as client:
-        assert await expire_keys(world, client, SMALL + 2 * FULL) == [SMALL, FULL, FULL]
+        sizes = await expire_keys(world, client, 10 * FULL)
+    assert (sizes[0], sizes[-2]) == (SMALL, FULL)
+
+
+async def test_a_slow_node_keeps_most_of_its_time_for_other_work(monkeypatch):
+    key_s = 2 * TICK_S / FULL
+    apply_pulse = Applier._apply_pulse
+
+    def apply_slowly(applier, stamp, changes):
+        apply_pulse(applier, stamp, changes)
+        world.loop.spend(key_s * len(changes.get("kv", ())))
+
+    monkeypatch.setattr(Applier, "_apply_pulse", apply_slowly)
+    async with ClusterWorld(nodes=1, limits=LIMITS) as world, world.client() as client:
+        sizes = await expire_keys(world, client, 10 * FULL)
+    assert 0.3 < median(sizes) * key_s / TICK_S < 0.5
 
 
 async def test_pulses_have_no_size_while_a_node_would_ignore_it(monkeypatch):
