@@ -50,6 +50,8 @@ from tenfold.chaos.selftest.checkers.timeline import (
     timeline_start_ns,
 )
 from tenfold.chaos.selftest.history import ABORTED_BY_CALLER, Header, History, HistoryError
+from tenfold.chaos.selftest.journeys.catalog import long_calls_of
+from tenfold.chaos.selftest.journeys.findings import add_journey_findings
 from tenfold.chaos.selftest.sequences.catalog import TRANSPARENCY, TRANSPARENT, services_of, transparency_of
 from tenfold.chaos.selftest.sequences.findings import add_sequence_findings
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadSpec
@@ -181,7 +183,7 @@ def guarantees_of(workloads: Iterable[str]) -> dict[str, Guarantee]:
     for name, spec in specs.items():
         guarantees |= {guarantee.full_name(name): guarantee for guarantee in spec.guarantees}
     guarantees |= {probe.name: probe.guarantee for spec in specs.values() for probe in spec.probes}
-    return guarantees | transparency_of(specs)
+    return guarantees | long_calls_of(specs) | transparency_of(specs)
 
 
 def requirable_names(workloads: Iterable[str]) -> list[str]:
@@ -279,8 +281,9 @@ def _check_workloads(history: History, path: Path) -> CheckResult:
         own_steps = [event for event in history.sequences if event.f == shown_workload_name(name)]
         part = msgspec.structs.replace(part, sequences=own_steps)  # They add to the confidence in the result.
         checks[name] = add_probe_findings(check_workload(name, load_spec(name), part, path), history, probes)
-    for service in services_of(names):  # Its sequences run once, like a shared probe.
+    for service in services_of(names):  # Its journeys and sequences run once, like a shared probe.
         owner = service if service in names else next(name for name in names if services_of([name]) == [service])
+        checks[owner] = add_journey_findings(checks[owner], history, service)
         checks[owner] = add_sequence_findings(checks[owner], history, [service])
     combined = claiming_only_exercised(checks[names[0]] if len(names) == 1 else _combine_checks(checks))
     return replace(combined, workloads={name: check.result for name, check in checks.items()})

@@ -15,6 +15,7 @@ from tenfold.chaos.selftest.bugs import (
     health,
     isolation,
     log,
+    long_calls,
     members,
     pages,
     reads,
@@ -44,6 +45,7 @@ MODULES = (
     pages,
     transactions,
     isolation,
+    long_calls,
 )
 """The modules that define bugs, in the order in which `tenfold sim bugs` searches for them."""
 ALL_BUGS: MappingProxyType[str, Bug] = MappingProxyType({bug.name: bug for module in MODULES for bug in module.BUGS})

@@ -37,6 +37,7 @@ from tenfold.chaos.selftest.experiment.artifacts import (
 )
 from tenfold.chaos.selftest.experiment.faults import FaultPhase
 from tenfold.chaos.selftest.experiment.forecast import starting_phase
+from tenfold.chaos.selftest.experiment.journeys import create_journeys, suits_journeys
 from tenfold.chaos.selftest.experiment.options import Options
 from tenfold.chaos.selftest.experiment.phases import STEP_TIMEOUT_S, run_final_checks, run_under_load
 from tenfold.chaos.selftest.experiment.sequences import create_sequences, create_twin, record_absence
@@ -209,13 +210,14 @@ class _Experiment:
                 await stack.enter_async_context(self._open_workloads)
                 context = self._create_context(recorder, slots)
                 sequences = await self._open_sequences(context)
+                journeys = await self._open_journeys(context)
                 workloads = [
                     await self._open_workload(name, load_spec(name).create, context) for name in self._options.workloads
                 ]
                 workloads += await self._open_canaries(context)
                 self._probes = self._open_probes(stack, recorder)
                 workloads += [self._probes] if self._probes is not None else []
-                await self._run_workloads([*workloads, *sequences], context)
+                await self._run_workloads([*workloads, *sequences, *journeys], context)
         finally:
             files = sorted(self._worker_histories.glob("*/*.jsonl"))
             merge_worker_histories(self._history_path, {file: file.parent.name for file in files})
@@ -300,6 +302,13 @@ class _Experiment:
             return []
         create = partial(create_sequences, self._options, self._cluster, self._twin, self._links)
         return [await self._open_workload("sequences", create, context)]
+
+    async def _open_journeys(self, context: WorkloadContext) -> list[BaseWorkload]:
+        """Like the sequences, they need a temporary cluster with faults, on a host that is not crowded."""
+        if self._twin is None or not suits_journeys(self._options):
+            return []
+        create = partial(create_journeys, self._options, self._cluster, self._links)
+        return [await self._open_workload("journeys", create, context)]
 
     def _open_probes(self, stack: AsyncExitStack, recorder: Recorder) -> ProbeRunner | None:
         """Return the runner of the workloads' probes, or None if none are to run. `stack` closes it."""

@@ -1,0 +1,281 @@
+"""What a journey can do, and the rules that apply to every call.
+
+* A call returns its complete result, or raises an error that an outage explains.
+* A read raises such an error only at its deadline, because the client retries until then.
+* A call that is documented to outlast outages raises nothing, and does not end by itself.
+
+No rule depends on the host's speed. A time is only a lower bound, and patience is counted in answered requests.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import math
+from collections import Counter
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
+from dataclasses import dataclass, field
+from random import Random
+from typing import Any, TypeVar
+
+from tenfold.chaos.base.report.markup import shorten
+from tenfold.chaos.selftest.journeys.calls import Call, WrongResult, describe_difference
+from tenfold.chaos.selftest.journeys.link import Link
+from tenfold.chaos.selftest.workloads.generic.clients import Work, run_together
+from tenfold.chaos.selftest.workloads.probes.runner import is_outage
+from tenfold.client.client import Client
+from tenfold.cluster.errors import Code, TenfoldError
+
+R = TypeVar("R")
+
+SHORT_DEADLINE_S = 1.5
+"""Shorter than many outages, so that the client's handling of an expired request runs too."""
+LONG_DEADLINE_S = 30.0
+PATIENT_SHARE = 0.3
+STEP_S = 0.5
+HOLD_S_MAX = 8.0
+"""How long a journey keeps a call open while it waits for a disruption."""
+LATE_NEWS_SHARE = 0.7
+SHOWN_ERROR_CHARACTERS_MAX = 120
+NOT_RETRIED = (Code.DISK_FULL, Code.OVERLOADED, Code.UNKNOWN_OUTCOME, Code.SESSION_EXPIRED)
+
+
+@dataclass
+class Course:
+    """The state of the run, which all journeys share. `steady` is a client that is never disconnected."""
+
+    steady: Client
+    now_ns: Callable[[], int]
+    shards: int
+    has_clock_faults: bool
+    begun: asyncio.Event = field(default_factory=asyncio.Event)
+    has_had_fault: bool = False
+    is_quiet: Callable[[], bool] = lambda: False
+
+
+class Journey:
+    """One execution of a program. `client` is its own and has not started, and `prefix` is unique."""
+
+    def __init__(self, course: Course, client: Client, prefix: str, seed: int) -> None:
+        self.course = course
+        self.client = client
+        self.steady = course.steady
+        self.now_ns = course.now_ns
+        self.prefix = prefix
+        self.rng = Random(f"{seed}/{prefix}")
+        self.link = Link(client, course.now_ns, self._let_writers_advance)
+        self.prepared = asyncio.Event()
+        self.is_over = False
+        """Whether the cluster has healed and the disconnections have ended."""
+        self.written_rounds = 0
+        self.checked: Counter[str] = Counter()
+        """The correct results since the first fault, by method."""
+        self.failed_calls = 0
+        self.awaited: list[Callable[[], WrongResult]] = []
+        """For each thing that the journey is waiting for, the violation if it never happens."""
+        self._disruption = asyncio.Event()
+
+    def name_in(self, shard: int, label: str) -> str:
+        """Return a name whose hash tag selects a shard. Numbers beyond the last shard start again at the first."""
+        names = (f"{{{self.prefix}-{number}}}{label}" for number in itertools.count())
+        shard = (shard - 1) % self.course.shards + 1
+        return next(name for name in names if self.steady._router.shard_of(name.encode()) == shard)
+
+    # -- time ----------------------------------------------------------------------------------------------------------
+
+    async def begin(self) -> None:
+        """End the preparation, for which the faults wait."""
+        self.prepared.set()
+        await self.course.begun.wait()
+
+    def announce_disruption(self) -> None:
+        self._disruption.set()
+        self._disruption = asyncio.Event()
+
+    async def pause(self, seconds: float = STEP_S) -> None:
+        """Sleep, but only until the next disruption begins. A journey also rests while the workloads are idle."""
+        if self.is_over:
+            await asyncio.sleep(0)
+            return
+        # Pauses end on a common grid, so that the steady client sends the writes of all journeys together.
+        wake_at = (math.floor(asyncio.get_running_loop().time() / STEP_S + 0.1) * STEP_S) + seconds
+        with suppress(TimeoutError):
+            async with asyncio.timeout_at(wake_at):
+                await self._disruption.wait()
+        while self.course.is_quiet():
+            await asyncio.sleep(STEP_S)
+
+    async def until_disruption(self) -> None:
+        await self.pause(HOLD_S_MAX)
+
+    async def _let_writers_advance(self) -> None:
+        """Often keep a reader from resuming until there are new writes, which one that loses its position skips."""
+        writes = self.written_rounds
+        if writes and self.rng.random() < LATE_NEWS_SHARE:
+            for _ in range(round(HOLD_S_MAX / STEP_S)):
+                await asyncio.sleep(STEP_S)
+                if self.is_over or self.written_rounds > writes:
+                    return
+
+    def rounds(self) -> Iterator[int]:
+        """Count from 1. The last round is the first that begins on the healed cluster."""
+        for number in itertools.count(1):
+            is_last = self.is_over
+            yield number
+            if is_last:
+                return
+
+    def draw_deadline_s(self) -> float:
+        """Return a short deadline until the first disconnection, then either, and a long one after healing."""
+        is_patient = self.is_over or (self.link.cuts_ns and self.rng.random() < PATIENT_SHARE)
+        return LONG_DEADLINE_S if is_patient else SHORT_DEADLINE_S
+
+    @contextmanager
+    def _awaiting(self, violation: Callable[[], WrongResult]) -> Iterator[None]:
+        self.awaited.append(violation)
+        try:
+            yield
+        finally:
+            self.awaited.remove(violation)
+
+    async def eventually(self, find_problem: Callable[[], Awaitable[WrongResult | None]]) -> None:
+        """Wait until there is no problem. The runner reports one that lasts although the cluster answers."""
+        if (first_problem := await find_problem()) is None:
+            return
+        problem: WrongResult | None = first_problem
+        with self._awaiting(lambda: problem or first_problem):
+            while problem is not None:
+                await asyncio.sleep(STEP_S)
+                problem = await find_problem()
+
+    # -- rules ---------------------------------------------------------------------------------------------------------
+
+    def confirm(self, call: Call[object]) -> None:
+        """Count a correct result."""
+        if self.course.has_had_fault:
+            self.checked[call.name] += 1
+
+    def expect(self, call: Call[object], actual: object, expected: object, since_ns: int, verb: str = "gave") -> None:
+        if actual != expected:
+            raise WrongResult(call, f"{verb} {describe_difference(actual, expected)}", since_ns)
+        self.confirm(call)
+
+    def returning(self, call: Call[object]) -> AbstractContextManager[None]:
+        """Return a context for a block that makes `call`, which must end once the cluster has healed."""
+        since_ns = self.now_ns()
+        return self._awaiting(lambda: WrongResult(call, "still hangs, although the cluster has healed", since_ns))
+
+    @contextmanager
+    def attempting(self, call: Call[object], retries_for_s: float = 0.0) -> Iterator[None]:
+        """Run a block that makes `call`. An outage's error ends the block silently, unless it comes far too early."""
+        since_ns = self.now_ns()
+        try:
+            with self.returning(call):
+                yield
+        except WrongResult:
+            raise
+        except Exception as error:
+            if not isinstance(error, TenfoldError) or not is_outage(error):
+                raise WrongResult(call, f"raised {_describe(error)}, which no outage explains", since_ns) from error
+            elapsed_s = (self.now_ns() - since_ns) / 1e9
+            if elapsed_s < retries_for_s / 2 and error.code not in NOT_RETRIED:
+                problem = f"raised {_describe(error)} after {elapsed_s:.2f} s, instead of retrying until its deadline"
+                raise WrongResult(call, problem, since_ns) from error
+            self.failed_calls += 1
+
+    @contextmanager
+    def outlasting(self, call: Call[object]) -> Iterator[None]:
+        """Run a block that makes `call`, which must retry through any outage."""
+        opened_ns = self.now_ns()
+        try:
+            yield
+        except WrongResult:
+            raise
+        except Exception as error:
+            problem = f"raised {_describe(error)}, instead of retrying until the cluster is back"
+            raise WrongResult(call, problem, max(opened_ns, self.recent_ns())) from error
+
+    def ended_early(self, call: Call[object]) -> WrongResult:
+        return WrongResult(call, "ended without an error, instead of waiting for more", self.recent_ns())
+
+    def recent_ns(self) -> int:
+        """Return a time before the disruption that may be affecting a call now."""
+        return max(0, self.now_ns() - int(HOLD_S_MAX * 1e9))
+
+    async def answer(self, call: Call[Awaitable[R]]) -> R:
+        """Repeat a call until no outage fails it."""
+        while True:
+            with self.attempting(call):
+                return await call()
+            await asyncio.sleep(STEP_S)
+
+    async def keep_reading(self, call: Call[R], read: Callable[[R], Awaitable[object]], expected: object) -> None:
+        """Make a call again and again. `read` takes what it returns, and must produce `expected`.
+
+        `read` sets the pace, by waiting for a disruption in the middle of its work.
+        """
+        for _ in self.rounds():
+            await self._read_until_answered(call, read, expected)
+
+    async def keep_asking(self, call: Call[Awaitable[R]], view: Callable[[R], object], expected: object) -> None:
+        """Make a call whenever a disruption begins. The `view` of its result must be `expected`."""
+
+        async def read(result: Awaitable[R]) -> object:
+            return view(await result)
+
+        for _ in self.rounds():
+            await self.until_disruption()
+            await self._read_until_answered(call, read, expected)
+
+    async def _read_until_answered(
+        self, call: Call[R], read: Callable[[R], Awaitable[object]], expected: object
+    ) -> None:
+        since_ns = self.recent_ns()
+        with self._awaiting(lambda: WrongResult(call, "gives no result, although the cluster has healed", since_ns)):
+            while True:
+                deadline_s = self.draw_deadline_s()
+                timed_call = call.within(deadline_s)
+                with self.attempting(timed_call, deadline_s):
+                    self.expect(timed_call, await read(timed_call()), expected, since_ns)
+                    return
+                await self.pause()
+
+    async def keep_iterating(
+        self, call: Call[AsyncIterable[R]], view: Callable[[R], object], expected: list[Any]
+    ) -> None:
+        """Run a finite iterator again and again, and stop at a random item until a disruption begins."""
+
+        async def read(items: AsyncIterable[R]) -> list[object]:
+            stop_at = self.rng.randrange(len(expected) // 2)
+            seen: list[object] = []
+            async for item in items:
+                if len(seen) == stop_at:
+                    await self.until_disruption()
+                seen.append(view(item))
+            return seen
+
+        await self.keep_reading(call, read, expected)
+
+
+Program = Callable[[Journey], Awaitable[None]]
+"""Prepares its data, awaits `begin`, and returns once the run is over and it has checked all. Raises WrongResult."""
+
+
+class _MainEnded(Exception):
+    pass
+
+
+async def run_beside(main: Awaitable[None], *endless: Work) -> None:
+    """Await `main` while the others run, and then cancel them. Raises the first error of any."""
+
+    async def run_main() -> None:
+        await main
+        raise _MainEnded
+
+    with suppress(_MainEnded):
+        await run_together([*endless, run_main()])
+
+
+def _describe(error: Exception) -> str:
+    return f"{type(error).__name__}({shorten(str(error), SHOWN_ERROR_CHARACTERS_MAX)!r})"

@@ -1,0 +1,1 @@
+"""The journeys of each core service. A module lists them in `JOURNEYS`."""

@@ -1,0 +1,222 @@
+"""The journeys of blobs: open files, transfers of several blocks or parts, and listings of several pages."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager
+from io import BytesIO
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any, NamedTuple
+
+from tenfold.chaos.selftest.journeys.calls import Call
+from tenfold.chaos.selftest.journeys.journey import SHORT_DEADLINE_S, STEP_S, Journey
+from tenfold.chaos.selftest.workloads.generic.clients import run_together
+from tenfold.client.blob import files
+from tenfold.client.blob.file_objects import Reader, Writer
+from tenfold.client.client import Client
+from tenfold.cluster.formats.chunks import BLOCK_BYTES
+from tenfold.proto.gen.blob_pb2 import BlobAnswer, BlobQuery
+
+OBJECT_BYTES = 2 * BLOCK_BYTES + 1234
+LISTED_KEYS = 6
+PAGE_ENTRIES = 3
+
+OpenFile = AbstractAsyncContextManager[Reader | Writer]
+
+
+async def read_replicas(journey: Journey) -> None:
+    await journey.steady.blob.create(journey.prefix)
+    await _keep_downloading(journey)
+
+
+async def read_encrypted_fragments(journey: Journey) -> None:
+    await journey.steady.blob.create(journey.prefix, encrypted=True, coding="2+1")
+    await _keep_downloading(journey)
+
+
+async def _keep_downloading(journey: Journey) -> None:
+    """Read one object as a whole, in blocks, in ranges, and into a file, whose download resumes after an error."""
+    blobs = journey.client.blob
+    bucket = journey.prefix
+    content = journey.rng.randbytes(OBJECT_BYTES)
+    await journey.steady.blob.put(bucket, "video", content)
+    open_file = Call(blobs.open, bucket, "video")
+    await journey.begin()
+
+    async def read_blocks(opening: OpenFile) -> bytes:
+        async with opening as file:
+            assert isinstance(file, Reader)
+            blocks = [await file.read(journey.rng.randrange(1, BLOCK_BYTES))]
+            async for block in file.blocks():
+                if len(blocks) == 1:
+                    await journey.until_disruption()
+                blocks.append(block)
+            return b"".join(blocks)
+
+    async def read_on_after_errors(opening: OpenFile) -> bytes:
+        async with opening as file:
+            assert isinstance(file, Reader)
+            start = file.seek(journey.rng.randrange(BLOCK_BYTES))
+            await journey.until_disruption()
+            while True:
+                with journey.attempting(open_file):
+                    return content[:start] + await file.read()
+                await asyncio.sleep(STEP_S)
+
+    def take_file(_: object) -> bytes:
+        downloaded = path.read_bytes()
+        path.unlink()
+        return downloaded
+
+    with TemporaryDirectory() as folder:
+        path = Path(folder, "video")
+        await run_together(
+            [
+                journey.keep_reading(open_file, read_blocks, content),
+                journey.keep_reading(open_file, read_on_after_errors, content),
+                journey.keep_asking(Call(blobs.get, bucket, "video"), lambda data: data, content),
+                journey.keep_asking(Call(blobs.download_file, bucket, "video", str(path)), take_file, content),
+            ]
+        )
+
+
+class _Upload(NamedTuple):
+    call: Call[Any]
+    run: Callable[[Any], Awaitable[object]] = lambda result: result
+    is_retried: bool = True
+
+
+async def upload_replicas(journey: Journey) -> None:
+    await journey.steady.blob.create(journey.prefix)
+    await _keep_uploading(journey)
+
+
+async def upload_encrypted_fragments(journey: Journey) -> None:
+    await journey.steady.blob.create(journey.prefix, encrypted=True, coding="2+1")
+    await _keep_uploading(journey)
+
+
+async def _keep_uploading(journey: Journey) -> None:
+    """Upload from each kind of source in turn, so that a disruption falls into the transfer."""
+    blobs = journey.client.blob
+    bucket = journey.prefix
+    content = journey.rng.randbytes(OBJECT_BYTES)
+    await journey.steady.blob.put(bucket, "original", content)
+    await journey.begin()
+
+    async def write_file(opening: OpenFile) -> None:
+        async with opening as file:
+            assert isinstance(file, Writer)
+            await file.write(content[:BLOCK_BYTES])
+            await file.write(content[BLOCK_BYTES:])
+
+    async def pieces() -> AsyncIterator[bytes]:
+        yield content[:-1]
+        await asyncio.sleep(0 if journey.is_over else STEP_S)
+        yield content[-1:]
+
+    def seekable_file() -> BytesIO:
+        file = BytesIO(b"header" + content)
+        file.seek(len(b"header"))
+        return file
+
+    uploads: list[Callable[[str], _Upload]] = [
+        lambda key: _Upload(Call(blobs.open, bucket, key, "wb"), write_file),
+        lambda key: _Upload(Call(blobs.put, bucket, key, pieces)),
+        lambda key: _Upload(Call(blobs.put, bucket, key, pieces()), is_retried=False),
+        lambda key: _Upload(Call(blobs.put, bucket, key, seekable_file(), if_absent=True)),
+        lambda key: _Upload(Call(blobs.copy, bucket, "original", bucket, key)),
+    ]
+    journey.rng.shuffle(uploads)
+    for number, create_upload in zip(journey.rounds(), itertools.cycle(uploads), strict=False):
+        key = f"upload-{number}"
+        await journey.until_disruption()
+        await _check_upload(journey, create_upload(key), key, content)
+
+
+async def _check_upload(journey: Journey, upload: _Upload, key: str, content: bytes) -> bool:
+    """Run an upload, and return whether it succeeded. It must store all of `content`, or after an error nothing."""
+    since_ns = journey.recent_ns()
+    deadline_s = journey.draw_deadline_s()
+    call = upload.call.within(deadline_s)
+    has_succeeded = False
+    with journey.attempting(call, deadline_s if upload.is_retried else 0.0):
+        await upload.run(call())
+        has_succeeded = True
+    stored = await journey.answer(Call(journey.steady.blob.get, journey.prefix, key))
+    if has_succeeded or stored is not None:
+        journey.expect(call, stored, content, since_ns, "stored")
+        await journey.answer(Call(journey.steady.blob.delete, journey.prefix, key))
+    return has_succeeded
+
+
+async def upload_in_parts(journey: Journey) -> None:
+    """Upload one file of two parts into a disconnection, and resume after an error. It is too large to repeat."""
+    bucket = journey.prefix
+    await journey.steady.blob.create(bucket)
+    await journey.begin()
+    while not journey.link.cuts_ns and not journey.is_over:
+        await journey.pause()
+    await journey.until_disruption()
+    if journey.is_over:
+        return
+    pattern = journey.rng.randbytes(OBJECT_BYTES)
+    content = pattern * (files.PART_BYTES // len(pattern) + 1)
+    with TemporaryDirectory() as folder:
+        path = Path(folder, "backup")
+        await asyncio.to_thread(path.write_bytes, content)
+        upload = _Upload(Call(journey.client.blob.upload_file, str(path), bucket, "backup"))
+        await journey.until_disruption()
+        while not await _check_upload(journey, upload, "backup", content):
+            await asyncio.sleep(2 * SHORT_DEADLINE_S)
+
+
+async def list_objects(journey: Journey) -> None:
+    """List keys, folders and versions that no longer change."""
+    blobs = journey.client.blob
+    bucket = journey.prefix
+    await journey.steady.blob.create(bucket, versions=True)
+    folders = [f"{number}/" for number in range(LISTED_KEYS)]
+    keys = [f"{folder}photo" for folder in folders]
+    for content in ("1", "22"):
+        await asyncio.gather(*(journey.steady.blob.put(bucket, key, content) for key in keys))
+    versions = [(key, size) for key in keys for size in (2, 1)]
+    _use_short_pages(journey.client)
+    await journey.begin()
+    await run_together(
+        [
+            journey.keep_iterating(Call(blobs.scan, bucket, delimiter="/"), lambda entry: entry.key, folders),
+            journey.keep_iterating(Call(blobs.scan, bucket, versions=True), lambda row: (row.key, row.size), versions),
+            journey.keep_asking(Call(blobs.list, bucket), lambda entries: [entry.key for entry in entries], keys),
+            journey.keep_asking(Call(blobs.stat, bucket, keys[0]), lambda entry: entry and entry.size, 2),
+            journey.keep_asking(
+                Call(blobs.buckets), lambda rows: [row.name for row in rows if row.name == bucket], [bucket]
+            ),
+        ]
+    )
+
+
+def _use_short_pages(client: Client) -> None:
+    """Make the nodes return short pages, so that a small bucket has several."""
+    blobs: Any = client.blob
+    run_query = client.blob.run_query
+
+    async def query_short_page(kind: BlobQuery.Kind.ValueType, /, bucket: str, **fields: Any) -> BlobAnswer:
+        if kind == BlobQuery.LIST:
+            fields["count"] = min(fields["count"], PAGE_ENTRIES)
+        return await run_query(kind, bucket, **fields)
+
+    blobs.run_query = query_short_page
+
+
+JOURNEYS = (
+    read_replicas,
+    read_encrypted_fragments,
+    upload_replicas,
+    upload_encrypted_fragments,
+    upload_in_parts,
+    list_objects,
+)
