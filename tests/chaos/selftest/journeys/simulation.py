@@ -28,7 +28,7 @@ FAULTS = (
     Entry("kill", "leader", at_s=2, for_s=2),
     Entry("pause", "leader", at_s=14, for_s=3),
     Entry("kill", "n1", at_s=22, for_s=3, further_targets=("n2",)),
-    Entry("cut", "leader", at_s=32, for_s=3),
+    Entry("partition", "leader", at_s=32, for_s=3),
     Entry("kill", "leader", at_s=42, for_s=2),
     Entry("kill", "n1", at_s=52, for_s=3, further_targets=("n2", "n3")),
 )
@@ -76,15 +76,13 @@ class SimulatedJourneys(SimulatedWorkload):
         return Verdict.OK, 0, []
 
 
-def simulate(service, *only, seed=1, duration_s=6, faults=FAULTS):
-    """Return the findings of a service's journeys, or of those that `only` names."""
+def simulate(service, *programs, seed=1, duration_s=6, faults=FAULTS):
+    """Return the findings of a service's journeys, or of the given ones."""
 
     class Workload(SimulatedJourneys):
         sidecar_factories = SIDECARS.get(service, ())
 
-    Workload.programs = {
-        service: [program for program in load_journeys(service) if program.__name__ in only or not only]
-    }
+    Workload.programs = {service: programs or load_journeys(service)}
     timeline = tuple(entry for entry in faults if entry.at_s < duration_s)
     options = run.Options(seed, duration_s, 3, 2, schedule=(), shipped_limits=True, timeline=timeline)
     with patch.object(run, "load_workload", lambda name: Workload):
