@@ -16,6 +16,7 @@ from tenfold.chaos.base.report.markup import format_count, shorten
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_reported_faults
 from tenfold.chaos.selftest.checkers.result import Witness
 from tenfold.chaos.selftest.history import Event, History, Operation
+from tenfold.chaos.selftest.sequences.python_source import KEPT_BYTES
 from tenfold.chaos.selftest.sequences.replies import SHOWN_CHARACTERS_MAX, find_difference, locate_difference, show
 from tenfold.chaos.selftest.sequences.steps import CONTENTS, RETRY, Comparison, Loss
 
@@ -134,9 +135,15 @@ class FailedSequence:
         earlier = range(len(self._steps) - 1)
         if (original := self._original()) is not None and original in earlier:
             return [original]
-        words = set(QUOTED.findall(self._last.difference))
+        # Long data is shown only by its start, and at greater length in a reply than in a call.
+        words = {word[:KEPT_BYTES] if "..." in word else word for word in QUOTED.findall(self._last.difference)}
+
+        def relevance(index: int) -> tuple[bool, int]:
+            was_accepted = not str(self._steps[index].comparison.cluster).startswith("error ")
+            return was_accepted, len(words.intersection(QUOTED.findall(" ".join(self._calls[index]))))
+
         writes = [index for index in earlier if self._calls[index] and self._steps[index].operation != RETRY]
-        writes.sort(key=lambda index: len(words.intersection(QUOTED.findall(" ".join(self._calls[index])))))
+        writes.sort(key=relevance)
         return sorted(writes[-EARLIER_STEPS_MAX:])
 
     def _story(self) -> Iterator[str]:

@@ -10,8 +10,11 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
-TURN_S_MAX = 2.0
-"""A longer step is probably waiting for a shard, which must not stop the sequences of other shards."""
+TURN_S_MAX = 10.0
+"""A longer step is waiting for a shard, which must not stop the sequences of other shards.
+
+On a starved host, ordinary steps take several seconds. They must keep their turns, or else the load would grow.
+"""
 
 
 class Turns:
