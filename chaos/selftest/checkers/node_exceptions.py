@@ -12,7 +12,7 @@ log-read   `ok` if the log of `node` was read to its end, and `info` if the logs
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from tenfold.chaos.base.report.clock import shown_s
@@ -108,8 +108,10 @@ def check_exceptions(history: History) -> tuple[list[Assessment], list[Witness]]
     return [assess_logs(nodes, violations)], violations
 
 
-def assess_logs(nodes: int, violations: list[Witness]) -> Assessment:
-    return NODES_CLEAN.assess(nodes, f"{format_count(nodes, 'node')} logged no unexpected exception", violations)
+def assess_logs(nodes: int, violations: Sequence[Witness], undecided: Sequence[str] = ()) -> Assessment:
+    return NODES_CLEAN.assess(
+        nodes, f"{format_count(nodes, 'node')} logged no unexpected exception", violations, undecided
+    )
 
 
 def _logged_ns(event: Event) -> int:

@@ -17,6 +17,7 @@ from tenfold.chaos.selftest.checkers.stability import STABLE, describe_returns
 from tenfold.chaos.selftest.sim.oracles.failures import Failure, FailureKind
 from tenfold.chaos.selftest.sim.service_oracle import ServiceOracle
 
+ENDED_EARLY = "the run ended at its first failure"
 INVARIANTS = Guarantee(
     "simulator-invariants",
     "The rules of Raft, reads and storage hold inside every node, and so does all else that only the simulator checks.",
@@ -43,7 +44,7 @@ def assess_cluster(
     """
     faults = format_count(restarts, "restart")
     violations = _to_witnesses(failures)
-    undecided = [] if has_finished else ["the run ended at its first failure"]
+    undecided = [] if has_finished else [ENDED_EARLY]
     served = f"a shard served in time after {format_count(service.failures_served, 'failure')} of its nodes or links"
     returned = describe_returns(service.followers_returned)
     return [
@@ -54,8 +55,9 @@ def assess_cluster(
     ]
 
 
-def assess_exceptions(exceptions: Sequence[Failure], nodes: int) -> Assessment:
-    return assess_logs(nodes, _to_witnesses(exceptions))
+def assess_exceptions(exceptions: Sequence[Failure], nodes: int, *, has_finished: bool) -> Assessment:
+    """Return the row for logged exceptions. One that no code of the node catches ends the run instead."""
+    return assess_logs(nodes, _to_witnesses(exceptions), [] if has_finished else [ENDED_EARLY])
 
 
 def assess_invariants(failures: Sequence[Failure], applied_entries: int) -> Assessment:

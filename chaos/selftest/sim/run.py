@@ -333,13 +333,14 @@ class Run:
             tail=list(self.transcript.tail) if final.verdict != Verdict.OK else [],
             fault_kinds=sorted(self.nemesis.injected_kinds),
         )
+        has_finished = simulation.verdict == Verdict.OK
         result.guarantees = assess_cluster(
             [*simulation.failures, *FailureKind.STATE_MISMATCH.failures(self.cluster.oracles.broken_states)],
             self._service,
             restarts=sum(max(0, host.incarnation - 1) for host in self.cluster.hosts.values()),
-            has_finished=simulation.verdict == Verdict.OK,
+            has_finished=has_finished,
         )
-        result.guarantees.append(assess_exceptions(exceptions, len(self.cluster.hosts)))
+        result.guarantees.append(assess_exceptions(exceptions, len(self.cluster.hosts), has_finished=has_finished))
         if isinstance(self.workload, SimulatedSequences):
             findings = self.workload.findings()
             result.guarantees = [*findings.rows, *result.guarantees]

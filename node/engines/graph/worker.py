@@ -66,8 +66,11 @@ def serve(connection: socket.socket, copies: Copies) -> None:
     """Answer requests until the node closes the connection."""
     decoder: msgspec.msgpack.Decoder[Request] = msgspec.msgpack.Decoder(Request)
     stream = connection.makefile("rb")
-    while header := stream.read(LENGTH.size):
-        request = decoder.decode(stream.read(*LENGTH.unpack(header)))
+    while len(header := stream.read(LENGTH.size)) == LENGTH.size:
+        (length,) = LENGTH.unpack(header)
+        if len(body := stream.read(length)) < length:  # The node was killed while it sent this.
+            return
+        request = decoder.decode(body)
         signal.alarm(ORPHAN_S)  # SIGALRM has no handler, so it ends the process.
         reply = copies.handle(request)
         signal.alarm(0)

@@ -3,6 +3,7 @@
 import os
 import select
 import signal
+import socket
 import subprocess
 import sys
 from contextlib import suppress
@@ -13,6 +14,7 @@ import msgspec
 from tenfold.node.engines.graph.entities import EntityKind, StoredNode, entity_key
 from tenfold.node.engines.graph.messages import Run
 from tenfold.node.engines.graph.storage import GraphStorage
+from tenfold.node.engines.graph.worker import LENGTH, Copies, serve
 from tenfold.node.engines.graph.worker_pool import Worker
 from tenfold.proto.gen.graph_pb2 import GraphAnswer, GraphEntity
 from tests.process.command import LIMIT_S
@@ -80,3 +82,11 @@ async def test_a_worker_that_cannot_open_files_decodes_escapes_and_runs_schema_c
             assert list(map(msgspec.msgpack.decode, result.rows)) == rows
     finally:
         worker.stop()
+
+
+def test_a_worker_exits_quietly_if_its_node_dies_while_sending():
+    node, connection = socket.socketpair()
+    with node, connection:
+        node.sendall(LENGTH.pack(100) + b"half")
+        node.close()
+        serve(connection, Copies())
