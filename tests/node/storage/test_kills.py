@@ -6,11 +6,14 @@ recovery. test_power_cuts.py tests the syncs.
 
 import asyncio
 import multiprocessing
+import resource
 import signal
 from contextlib import suppress
+from functools import partial
 
 import pytest
 
+from tenfold.cluster.ports import DiskFull
 from tenfold.node.storage import disk, identity, log, rocks_state, segment, snapshot
 from tenfold.node.storage.disk import RealDisk
 from tenfold.node.storage.failpoints import NAMES, make_failpoint
@@ -159,3 +162,21 @@ def test_kill_keeps_acknowledged_writes_and_at_most_the_one_in_progress(tmp_path
         done = asyncio.run(find(tmp_path))
         assert progress <= done <= progress + 3, f"{progress} were acknowledged before the death at {name}:{nth}"
     assert deaths and done, f"{name} is never reached, or nothing was done"
+
+
+def install_until_the_disk_is_full(directory, setting):
+    """Install snapshots, and let no file grow from the failpoint `setting` on."""
+    fill_disk = partial(resource.setrlimit, resource.RLIMIT_FSIZE, (0, resource.RLIM_INFINITY))
+    vars(snapshot)["failpoint"] = make_failpoint(setting, fill_disk)
+    with pytest.raises(DiskFull):
+        asyncio.run(install(directory, 0, lambda number: None))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("setting", ["install.cleaned:1", "install.switched:2"])
+def test_a_disk_that_fills_during_an_install_keeps_the_previous_state(tmp_path, setting):
+    process = LIVES.Process(target=install_until_the_disk_is_full, args=(tmp_path, setting))
+    process.start()
+    process.join(60)
+    assert process.exitcode == 0
+    assert asyncio.run(installed(tmp_path)) == 1
