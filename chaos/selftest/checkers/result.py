@@ -69,6 +69,8 @@ class Witness(NamedTuple):
     """For a guarantee of the cluster: the core service in whose code or state it was broken, if that is known."""
     program: str = ""
     """All calls that led to it, as Python. The story is then an excerpt of this program."""
+    workers: frozenset[str] = frozenset()
+    """The worker processes, such as `holder-3`, whose faults belong in its explanation."""
 
     def with_prefix(self, prefix: str) -> Witness:
         return self._replace(text=f"{prefix}: {self.text}")

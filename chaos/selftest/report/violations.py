@@ -24,7 +24,6 @@ from tenfold.chaos.selftest.report.node_faults import (
 )
 from tenfold.chaos.selftest.report.services import service_of
 from tenfold.chaos.selftest.report.witnesses import describe_call
-from tenfold.chaos.selftest.workloads.lock.checks.killed_holders import holder_process_of
 
 TEXT_CHARACTERS_MAX = 600
 STEP_CHARACTERS_MAX = 300
@@ -68,8 +67,7 @@ def explanation_lines(explanations: Sequence[Explanation], lines_max: int) -> li
 
 def faults_concerning(witness: Witness, faults: Sequence[FaultPeriod]) -> list[FaultPeriod]:
     """Return the faults of nodes, and those of the lock holders whose operations show the violation."""
-    holders = {holder_process_of(call) for call in witness.operations if call.lock_request.lease}
-    of_holders = [fault for fault in faults if fault.target in holders]
+    of_holders = [fault for fault in faults if fault.target in witness.workers]
     return sorted([*of_nodes(faults), *of_holders], key=lambda fault: fault.start_ns)
 
 

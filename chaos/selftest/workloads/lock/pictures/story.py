@@ -28,6 +28,7 @@ def to_witness(violation: Violation, evidence: Evidence, faults: Sequence[Event]
         INVARIANTS[invariant],
         guarantee=GUARANTEE_OF[invariant].name,
         seen_ns=seen_ns,
+        workers=frozenset(holder_process_of(call) for call in proof if call.lock_request.lease),
     )
     if invariant is Invariant.FENCE and proof and proof[-1].f == "put" and proof[-1].type == "ok":
         return _tell_stale_write(witness, evidence, faults)
