@@ -175,3 +175,11 @@ def test_a_restarted_producer_aborts_the_open_transaction():
     successor = world.run(StreamOp.PRODUCER, **init | {"producer": 0}).transaction
     for epoch in bumped.epoch, successor.epoch - 1:
         assert world.run(StreamOp.PRODUCER, **init, epoch=epoch).error == error_codes.INVALID_PRODUCER_EPOCH
+
+
+def test_a_small_pulse_deletes_few_batches():
+    world = World()
+    world.append(*(batch([1]) for _ in range(10)))
+    world.run(StreamOp.TRIM, offset=9)
+    world.pulse(keys_max=3)
+    assert world.row_kinds()[b"b"] == 7
