@@ -18,7 +18,7 @@ from tenfold.cluster.ring.ring import shard_of
 from tenfold.node.replication import saturation
 from tenfold.node.replication.waves import HOLD_S_MAX
 from tests.node.cluster_world import FAST, ClusterWorld
-from tests.node.replication.test_write_costs import read_counts
+from tests.node.replication.write_counts import read_counts
 from tests.node.round_trips import set_round_trip
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.long]

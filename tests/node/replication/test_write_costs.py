@@ -1,7 +1,6 @@
 """Guards on what a write costs, in frames, fsyncs and log entries. Virtual time makes the counts repeatable."""
 
 import asyncio
-from collections import Counter
 from dataclasses import replace
 
 import pytest
@@ -9,19 +8,11 @@ import pytest
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.raft import thrift
 from tests.node.cluster_world import ClusterWorld
+from tests.node.replication.write_counts import read_counts
 
 pytestmark = pytest.mark.virtual_time
 
 LIMITS = replace(DEFAULT, driver_ms=3_600_000)
-
-
-def read_counts(world):
-    counts = Counter()
-    for node in world.nodes.values():
-        counts["frames"] += node.peers.counters()["peer_frames_sent"]
-        counts["fsyncs"] += node.ready_loop.synced_rounds
-        counts["entries"] += sum(replica.core.log.last_index for replica in node.shards.led_replicas())
-    return counts
 
 
 async def write(client, callers, puts_each):
