@@ -81,6 +81,7 @@ _INTENDED_FAILURES = frozenset(
 The lock checker decides whether a lease ended too early, or although its holder tried to renew it."""
 _TIMEOUTS = frozenset({"DEADLINE_EXCEEDED", "DEADLINE_PASSED", "NOT_LEADER", "UNREACHABLE"})
 """The errors of a call that ran out of time. The client retries the last two until its deadline."""
+_ROLLING_RULES = "the rules of rolling restarts"
 _BACKGROUND_REQUESTS = frozenset({"renew", "resend"})
 """Single attempts that the lock client makes and repeats by itself. No caller sees them fail."""
 
@@ -92,9 +93,9 @@ class CombinedResult(Result):
 
 
 class _Problems(NamedTuple):
-    """Findings about a run as a whole, one line each."""
+    """Findings about a run as a whole."""
 
-    violations: list[str]
+    violations: list[Witness]
     undecided: list[str]
 
 
@@ -130,7 +131,8 @@ def _blame_workloads(check: CheckResult) -> CheckResult:
 
 def _check_whole_run(history: History, path: Path) -> CheckResult:
     check = add_cluster_findings(_check_workloads(history, path), history)
-    violations, undecided = _rolling_restart_problems(history, check.result)
+    failures, undecided = _rolling_restart_problems(history, check.result)
+    violations = [failure.text for failure in failures]
     undecided += recovery_problems(history)
     if check.ended_early:  # A workload file has failed, which explains why the remaining faults never ran.
         verdict = worst_verdict([check.result.verdict, verdict_for(violations, undecided)])
@@ -151,6 +153,8 @@ def _check_whole_run(history: History, path: Path) -> CheckResult:
         result=msgspec.structs.replace(check.result, verdict=verdict),
         figures=[*check.figures, *_outage_figures(check.result, history)],
         violations=[*check.violations, *violations],
+        witnesses=lambda: [*check.witnesses(), *failures],
+        blamed_services={**{failure.service: _ROLLING_RULES for failure in failures}, **check.blamed_services},
         undecided=[*undecided, *check.undecided],
         explanation=explain_loss(history, check.result.acknowledged_lost),
         timeline=timeline,
@@ -253,14 +257,16 @@ def _rolling_restart_problems(history: History, result: Result) -> _Problems:
     if not history.header.options.get("strict_timing", True):
         specs = [load_spec(name) for name in workload_names(history.header)]
         calls = (call for call in calls if not any(spec.missed_short_deadline(call) for spec in specs))
-    errors = [call.error for call in calls if counts_as_failed(call)]
-    failed = sum(error not in _INTENDED_FAILURES for error in errors)
-    timed_out = sum(error in _TIMEOUTS for error in errors)
+    failed = [call for call in calls if counts_as_failed(call) and call.error not in _INTENDED_FAILURES]
+    timed_out = sum(call.error in _TIMEOUTS for call in failed)
     if timed_out and was_starved(history, 0, history.end_ns):
         undecided.append(blame_machine(f"{timed_out} operations timed out during rolling restarts"))
-        failed -= timed_out
+        failed = [call for call in failed if call.error not in _TIMEOUTS]
     if failed:
-        violations.append(f"{failed} operations failed during rolling restarts; none should")
+        text = f"{len(failed)} operations failed during rolling restarts; none should"
+        workload = failed[0].workload or workload_names(history.header)[0]
+        service = next(iter(services_of([workload])), workload)
+        violations.append(Witness(text, failed[:1], seen_ns=failed[0].done_ns, service=service))
     if result.unknown:
         undecided.append(f"{result.unknown} operations have an unknown outcome during rolling restarts; none should")
     return _Problems(violations, undecided)

@@ -72,6 +72,16 @@ def test_a_service_that_broke_a_guarantee_of_the_cluster_is_not_ok():
     assert re.search("kv +violation +broke nodes-clean", screen)
 
 
+def test_a_request_that_failed_in_a_rolling_restart_is_shown():
+    history = history_of("0-1 put a 1 | 6-7 put b 2 | 8-9 get a 1 final")
+    history.header.options["faults"] = ["rolling"]
+    history.faults = step("roll", "n3", 5, 8)
+    failed = history.operations[1]
+    failed.type, failed.error, failed.version = "fail", "UNAVAILABLE", None
+    screen = last_screen(check_history(history, Path()))
+    assert re.search("kv +violation", screen) and "during the restart of n3: put('k', 'b') -> failed" in screen
+
+
 def test_a_single_call_does_not_rule_out_later_faults():
     witness = Witness("it expired early", history_of(KEPT).operations[:1], guarantee="kv-expires")
     assert "Then came the kill of n1" in last_screen(check_of(KEPT).with_findings([witness], [], lost=0))
