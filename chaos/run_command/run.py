@@ -191,16 +191,8 @@ async def run(
         aims_faults=small_limits,  # With the shipped limits, a fault would wait in vain for a flush or a snapshot.
         compares_under_load=small_limits and not strict_timing,  # Feeds of the shipped size take long to compare.
     )
-    run_name = f"{name or '-'.join(workloads)}-{options.seed}"
-    return await _run_and_report(
-        options,
-        directory,
-        partial(create_run_directory, out, run_name),
-        context,
-        output,
-        in_groups=in_groups,
-        verbose=verbose,
-    )
+    new_results = partial(create_run_directory, out, f"{name or '-'.join(workloads)}-{options.seed}")
+    return await _run_and_report(options, directory, new_results, context, output, in_groups=in_groups, verbose=verbose)
 
 
 async def _run_and_report(

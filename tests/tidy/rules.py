@@ -18,6 +18,7 @@ ADAPTERS = (
     "chaos/programs/in_process/",
     "chaos/programs/isolation/relay.py",
     "chaos/learn/",
+    "chaos/run_command/progress_display.py",
     "chaos/programs/pytest_explore/",
     "cluster/wire/",
     "cluster/local/",

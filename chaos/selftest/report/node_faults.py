@@ -15,7 +15,7 @@ from tenfold.chaos.base.report.page import Lane, LaneChart, LegendEntry, Page, S
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
 
-LISTED_FAULTS_MAX = 8
+LISTED_FAULTS_MAX = 12
 FAULTS_WITH_NOTES_MAX = 2
 DRAWN_FAULTS_MAX = 1000
 BAR_SHARE_MIN = 0.006
