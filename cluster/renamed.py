@@ -55,7 +55,7 @@ FAULTS = (
     Renamed("chaos reports", "cut-off", "partition-both"),
     Renamed("chaos reports", "cut-pair", "partition-pair"),
     Renamed("chaos reports", "cut-holder", "partition-holder"),
-    Renamed("chaos reports", "lose-chunks", "blob-file-loss"),
+    Renamed("chaos reports", "lose-chunks", "blob-file-deletion"),
     Renamed("chaos reports", "rot-chunks", "blob-file-corruption"),
     Renamed("chaos reports", "make-whole", "blob-file-repair"),
 )

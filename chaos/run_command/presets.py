@@ -86,7 +86,7 @@ class Preset(NamedTuple):
 CLUSTER_PRESETS = (
     Preset(
         "services",
-        """Check keys, locks, queues, streams, blobs and the cache, in about two minutes.
+        """Check keys, locks, queues, streams, blobs and the cache, in two to three minutes.
 
         Nodes are killed, paused and partitioned, lose power, and lose blob files. This is what `tenfold chaos run` does
         without arguments. It needs a temporary cluster.

@@ -65,6 +65,7 @@ if TYPE_CHECKING:
 
 DEFAULT_REPLICAS = 3
 FILE_STEPS_PER_S = 200
+REPEATED_CHARACTERS_MAX = 160
 
 # Commands import the experiment and the checkers late, so that other `tenfold` commands start fast.
 
@@ -341,6 +342,7 @@ def print_verdict(
     """Print the verdict and return its exit code. Unless it is ok, also print its main reason as an error."""
     import msgspec
 
+    from tenfold.chaos.base.report.markup import shorten
     from tenfold.chaos.selftest.report import summary
     from tenfold.chaos.selftest.verdict import EXIT_CODES, has_only_failed_to_recover
 
@@ -355,6 +357,8 @@ def print_verdict(
     output.result(document, summary.format_summary(findings, report_path, verbose=verbose))
     if reasons := [*findings.violations, *findings.undecided]:
         reason = reasons[0]
+        if findings.violations and not output.json_wanted:  # The summary has just explained it.
+            reason = shorten(reason, REPEATED_CHARACTERS_MAX)
         if findings.faults_not_run and not findings.violations and not findings.ended_early:
             reason = f"requested faults never ran: {', '.join(map(standard_fault_name, findings.faults_not_run))}"
         note(f"error: verdict {findings.result.verdict}: {reason}")

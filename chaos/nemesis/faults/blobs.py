@@ -28,12 +28,17 @@ class ChunkDamage(FaultRounds):
     """
 
     steps = (
-        Step("blob-file-loss", "The node's object files were deleted.", Effect.DAMAGES_FILES, noun="damaged disk"),
+        Step(
+            "blob-file-deletion",
+            "The node's object files were deleted.",
+            Effect.DAMAGES_FILES,
+            noun="blob file deletion",
+        ),
         Step(
             "blob-file-corruption",
             "Bits were flipped in the node's object files.",
             Effect.DAMAGES_FILES,
-            noun="damaged disk",
+            noun="blob file corruption",
         ),
         Step("blob-file-repair", "The cluster repaired the damaged object files."),
     )
@@ -65,7 +70,7 @@ class ChunkDamage(FaultRounds):
         Raises RecoveryError if a chosen node has no files, or if the files are not repaired in time.
         """
         first_victim, second_victim = self._random.sample(self._cluster.nodes, 2)
-        await self._damage_and_wait(first_victim, "blob-file-loss", self._remove_folder)
+        await self._damage_and_wait(first_victim, "blob-file-deletion", self._remove_folder)
         await self._damage_and_wait(second_victim, "blob-file-corruption", self._flip_bits)
 
     async def _damage_and_wait(self, node: str, fault_name: str, fault: Callable[[str], set[str]]) -> None:

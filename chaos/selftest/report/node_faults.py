@@ -97,8 +97,6 @@ def faults_section(page: Page, nodes: Iterable[str], faults: Sequence[FaultPerio
 
 
 def _noun(fault: FaultPeriod) -> str:
-    if fault.step.effects == Effect.DAMAGES_FILES:  # These share one noun, which does not say what was damaged.
-        return fault.kind.replace("-", " ")
     return fault.step.noun or fault.label.removesuffix(f" {fault.target}")
 
 

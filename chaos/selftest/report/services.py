@@ -54,11 +54,19 @@ def service_rows(check: CheckResult) -> Iterator[ServiceRow]:
     blamed = {service: name for run in (check, *check.groups.values()) for service, name in run.blamed_services.items()}
     for service, rows in group_by_service(check.guarantees).items():
         results = {name: result for name, result in check.workloads.items() if service_of(name) == service}
-        writes = describe_writes(combine_results(results), " acknowledged") if results else ""
-        if service in blamed:
-            yield ServiceRow(service, Verdict.VIOLATION, f"broke {blamed[service]}; {count_results(rows)}", writes)
-        else:
-            yield ServiceRow(service, _judge(rows, results), count_results(rows), writes)
+        verdict = Verdict.VIOLATION if service in blamed else _judge(rows, results)
+        blame = f"broke {blamed[service]}; " if service in blamed else ""
+        yield ServiceRow(service, verdict, blame + count_results(rows), _describe_writes(results, verdict))
+
+
+def _describe_writes(workloads: dict[str, Result], verdict: str) -> str:
+    """Beside a violation, `0 lost` would mislead: a record that a reader has skipped, for example, is not counted."""
+    if not workloads:
+        return ""
+    result = combine_results(workloads)
+    if verdict == Verdict.VIOLATION and not result.acknowledged_lost:
+        return f"{result.acknowledged} acknowledged; see the violation below"
+    return describe_writes(result, " acknowledged")
 
 
 def _judge(rows: Iterable[Assessment], workloads: Mapping[str, Result]) -> str:

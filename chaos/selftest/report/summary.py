@@ -96,7 +96,7 @@ def _screen_figures(check: CheckResult) -> dict[str, object]:
     faults = [fault for run in (check, *check.groups.values()) for fault in run.faults]
     writes = describe_writes(check.result)
     if check.violations and not check.result.acknowledged_lost:
-        writes += " (of the workloads' own writes; a violation below may concern other data)"
+        writes += ", not counting what the violations below describe"
     figures: dict[str, object] = {
         "acknowledged writes": writes,
         "lock expiry": describe_lock_expiry(check),

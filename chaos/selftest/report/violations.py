@@ -6,6 +6,7 @@ gets its turn before any gets a second one.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from itertools import chain, zip_longest
 from typing import NamedTuple
@@ -25,6 +26,8 @@ from tenfold.chaos.selftest.report.node_faults import (
 from tenfold.chaos.selftest.report.services import service_of
 from tenfold.chaos.selftest.report.witnesses import describe_call
 
+SEEN_AT = re.compile(r" \(seen at [\d.]+ s\)$|, seen at [\d.]+ s(?=\)$)")
+"""The end of many violations' texts, which the sentence on the faults would repeat."""
 TEXT_CHARACTERS_MAX = 600
 STEP_CHARACTERS_MAX = 300
 STEPS_MIN = 5
@@ -108,7 +111,7 @@ def _explain(guarantee: str, witnesses: Sequence[Witness], all_faults: Sequence[
     calls = sorted({call.invoked: call for call in witness.operations}.values(), key=_ended_ns)
     faults = faults_concerning(witness, all_faults)
     steps = witness.story or [f"{describe_moment(faults, _ended_ns(call))}: {describe_call(call)}" for call in calls]
-    text = shorten(witness.text.removeprefix(f"{service}: "), TEXT_CHARACTERS_MAX)
+    text = shorten(SEEN_AT.sub("", witness.text.removeprefix(f"{service}: ")), TEXT_CHARACTERS_MAX)
     others = " (one of several cases)" if len(witnesses) > 1 else ""
     return Explanation(
         guarantee,

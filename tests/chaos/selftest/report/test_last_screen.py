@@ -69,7 +69,7 @@ def test_a_group_explains_its_violation_with_its_own_faults():
 
 def test_a_service_that_broke_a_guarantee_of_the_cluster_is_not_ok():
     screen = last_screen(replace(check_of(KEPT), blamed_services={"kv": "nodes-clean"}))
-    assert re.search("kv +violation +broke nodes-clean", screen)
+    assert re.search("kv +violation +broke nodes-clean.* 1 acknowledged; see the violation", screen)
 
 
 def test_a_request_that_failed_in_a_rolling_restart_is_shown():
