@@ -20,7 +20,6 @@ from tenfold.chaos.selftest.sequences.table import Operation, Role, Table
 
 ENABLED_SHARES = (0.25, 0.5, 1.0)
 STEPS_PER_ROUND = (2, 12)
-LAST_DRAINING_STEPS = 3
 DRAINING_SHARE = 0.2
 RESTING_SHARE = 0.1
 """The share of rounds without a step, so that a state meets several faults."""
@@ -77,10 +76,13 @@ class StepGenerator:
             yield self._draw(self._draining if only_drains else self._enabled, loss, may_repeat=not only_drains)
 
     def draw_ending(self) -> Iterator[Step]:
-        """Yield steps that remove data, each with a retry of the writes that have stored it."""
-        for _ in range(LAST_DRAINING_STEPS):
+        """Yield each operation that removes data, and then a retry of the writes that have stored it.
+
+        The rare operations come last, because they delete everything, and may leave nothing to retry.
+        """
+        for operation in sorted(self._draining, key=lambda operation: -operation.weight):
             if self._can_retry():
-                yield self._draw(self._draining, Loss.NONE)
+                yield self._draw([operation], Loss.NONE)
                 self._is_retry_due = True
                 yield from self._retry_if_due()
 

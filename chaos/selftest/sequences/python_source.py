@@ -56,8 +56,8 @@ class PythonSource:
     def _message(self, message: Message) -> str:
         fields = {}
         for field, content in message.ListFields():
-            is_enum = field.enum_type is not None and isinstance(content, int)
-            fields[field.name] = field.enum_type.values_by_number[content].name if is_enum else content
+            enum = field.enum_type if isinstance(content, int) else None
+            fields[field.name] = content if enum is None else enum.values_by_number[content].name
         return f"{self._import_class(message)}({self.arguments((), fields)})"
 
     def _import_class(self, value: object) -> str:

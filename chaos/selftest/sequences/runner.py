@@ -22,7 +22,7 @@ from tenfold.chaos.selftest.sequences.failed_writes import FailedWrites
 from tenfold.chaos.selftest.sequences.generator import StepGenerator
 from tenfold.chaos.selftest.sequences.orders import OrderCounts
 from tenfold.chaos.selftest.sequences.replies import Incomparable, NotServed
-from tenfold.chaos.selftest.sequences.sequence import Stage, TwinSequence
+from tenfold.chaos.selftest.sequences.sequence import AGE_S_MAX, Stage, TwinSequence
 from tenfold.chaos.selftest.sequences.steps import CONTENTS, REMOVE, Loss, Script, Step
 from tenfold.chaos.selftest.sequences.table import VARIANTS, Side, Table
 from tenfold.chaos.selftest.sequences.turns import Turns
@@ -30,6 +30,8 @@ from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, TaskS
 from tenfold.client.client import Client
 
 ROUNDS = (3, 7)
+ROUNDS_AGE_S_MAX = 0.6 * AGE_S_MAX
+"""On a slow host, a sequence cuts its rounds short, so that its ending is still compared."""
 STEP_PAUSE_S_MAX = 0.2
 """Spreads a round over time, so that faults also hit requests in flight."""
 REST_S_MAX = 0.5
@@ -69,6 +71,13 @@ class Plan(NamedTuple):
         share = self.intensity / len({other.service for other in self.tables})
         of_service = sum(other.sequences for other in self.tables if other.service == table.service)
         return math.ceil(max(share * table.sequences, self.lanes_min * table.sequences / of_service))
+
+
+def _while_young(sequence: TwinSequence, steps: Iterator[Step]) -> Iterator[Step]:
+    for step in steps:
+        yield step
+        if sequence.age_s > ROUNDS_AGE_S_MAX:
+            return
 
 
 class SequenceRunner(BaseWorkload):
@@ -161,7 +170,9 @@ class SequenceRunner(BaseWorkload):
             run_steps = partial(self._run_steps, sequence, generator, pace)
             for _ in range(pace.randint(*ROUNDS)):
                 faults = sequence.faults_checked
-                last = await run_steps(generator.draw_round())
+                last = await run_steps(_while_young(sequence, generator.draw_round()))
+                if sequence.age_s > ROUNDS_AGE_S_MAX:
+                    break
                 has_waited = last is not None and last.loss is Loss.IN_FAULT
                 if not has_waited and not sequence.has_ended:
                     await self._wait_for_fault(faults)
@@ -256,7 +267,7 @@ class SequenceRunner(BaseWorkload):
         steps: Iterable[Step] = ()
         if generator is not None:
             generator.note_fault()
-            steps = itertools.chain(generator.draw_round(), generator.draw_ending())
+            steps = itertools.chain(_while_young(sequence, generator.draw_round()), generator.draw_ending())
         for step in itertools.chain(steps, [Step(CONTENTS), Step(REMOVE)]):
             await self._perform_healed(sequence, Step(step.operation, step.arguments), NotServed)
 

@@ -66,6 +66,10 @@ class TwinSequence:
         self._losing_client: Client | None = None
         self._reads = {CONTENTS, *(name for name, entry in twin.operations().items() if entry.role is Role.READS)}
 
+    @property
+    def age_s(self) -> float:
+        return self._stage.elapsed_s() - self._began_s
+
     async def perform(self, step: Step, *, inexcusable: type[Incomparable] | None = None) -> bool:
         """Run a step unless the sequence has ended. Return False if the step could not be compared.
 
@@ -90,7 +94,7 @@ class TwinSequence:
             if is_write and isinstance(reason, Failed):
                 self.up_to_failed_write = Script(self._twin.name, self._twin.number, tuple(self._writes))
             return False
-        if stage.elapsed_s() - self._began_s > AGE_S_MAX:
+        if self.age_s > AGE_S_MAX:
             self.has_ended = True
             self._record("info", comparison(), note="the sequence was too old")
             return True

@@ -381,7 +381,7 @@ class DurableKeys(StoredKeys):
 
     async def remove(self) -> Any:
         await self._send("SET @by-tag 1", f"TAG @by-tag @{TAGS[0]}")  # It also has the prefix that `invalidate` uses.
-        tagged = [await self.invalidate(tag) for tag in TAGS]
+        tagged = {f"keys invalidated by the tag {tag}": await self.invalidate(tag) for tag in TAGS}
         if await self._send("DEL @by-tag") == [1]:
             return {WRONG: "a key survived its invalidation"}
         await super().remove()

@@ -155,6 +155,11 @@ class Queues(QueueTable):
 
         return await (self.idempotent(send) if "dedup_id" in options else send())
 
+    @operation(Role.FILLS, 8, body=BODY, group=GROUPS)
+    async def send_once(self, body: str, group: str) -> object:
+        """Send as a producer that may retry does, with an id of its own for each message."""
+        return await self.send(body, group=group, dedup_id=body)
+
     @operation(Role.FILLS, 2, body=payload(100), count=COUNT)
     async def send_many(self, body: str, count: int) -> object:
         """The bodies are equal, because concurrent calls have no order."""

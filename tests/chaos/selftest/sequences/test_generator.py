@@ -6,7 +6,6 @@ from tenfold.chaos.selftest.sequences import generator, turns
 from tenfold.chaos.selftest.sequences.dice import Conditions, Dice
 from tenfold.chaos.selftest.sequences.orders import AGAIN, FAULT, OrderCounts, orders_of_repetition
 from tenfold.chaos.selftest.sequences.steps import RETRY
-from tenfold.chaos.selftest.sequences.table import Role
 from tenfold.chaos.selftest.sequences.tables.queue import Queues
 from tenfold.chaos.selftest.sequences.turns import Turns
 
@@ -44,7 +43,7 @@ def test_writes_are_retried_after_each_fault_and_after_the_last_removals(monkeyp
     steps.note_fault()
     assert next(steps.draw_round()).operation == RETRY
     ending = [step.operation for step in steps.draw_ending()]
-    assert {Queues.operations()[name].role for name in ending[::2]} == {Role.DRAINS} and set(ending[1::2]) == {RETRY}
+    assert ending[::2] == ["receive", "ack", "drain", "purge", "drop"] and set(ending[1::2]) == {RETRY}
 
 
 async def test_a_step_that_hangs_passes_its_turn_on_once(monkeypatch):
