@@ -98,7 +98,7 @@ CLUSTER_PRESETS = (
             ("shards", 2),
             ("duration", "35s"),
             ("rounds", 1),
-            ("rate", 72),
+            ("rate", 120),
         ),
         hidden_options="load faults",
     ),

@@ -40,7 +40,14 @@ from tenfold.chaos.selftest.experiment.forecast import starting_phase
 from tenfold.chaos.selftest.experiment.journeys import create_journeys, suits_journeys
 from tenfold.chaos.selftest.experiment.options import Options
 from tenfold.chaos.selftest.experiment.phases import STEP_TIMEOUT_S, run_final_checks, run_under_load
-from tenfold.chaos.selftest.experiment.sequences import create_sequences, create_twin, record_absence
+from tenfold.chaos.selftest.experiment.sequences import (
+    BACKGROUND_PROBE_PAUSE_S,
+    WORKLOADS_RATE_SHARE,
+    create_sequences,
+    create_twin,
+    favours_sequences,
+    record_absence,
+)
 from tenfold.chaos.selftest.history import (
     INTERRUPTED,
     PROBE,
@@ -167,6 +174,7 @@ class _Experiment:
     ) -> None:
         self._cluster = cluster
         self._twin = twin
+        self._favours_sequences = twin is not None and favours_sequences(options)
         self._clocks = ClockFaults(cluster.faults, cluster.nodes, options.seed) if "clock" in options.faults else None
         self._links = ClientLinks(cluster) if any(map(cuts_clients, options.all_faults)) else None
         self._options = options
@@ -269,7 +277,8 @@ class _Experiment:
             cluster=self._cluster,
             small_limits=options.small_limits,
         )
-        return WorkloadContext(recorder, slots, options.shards, options.seed, options.workload_rate_per_s, processes)
+        rate_per_s = options.workload_rate_per_s * (WORKLOADS_RATE_SHARE if self._favours_sequences else 1.0)
+        return WorkloadContext(recorder, slots, options.shards, options.seed, rate_per_s, processes)
 
     async def _open_workload(
         self, name: str, create: Callable[[WorkloadContext], BaseWorkload], shared: WorkloadContext
@@ -330,6 +339,8 @@ class _Experiment:
         runner = ProbeRunner(
             recorder.for_workload("probes"), probes, new_client, options.shards, options.seed, options.all_faults
         )
+        if self._favours_sequences:
+            runner.background_pause_s = BACKGROUND_PROBE_PAUSE_S
         stack.push_async_callback(runner.close)
         return runner
 

@@ -24,9 +24,17 @@ FULL_DURATION_S = 15.0
 """A shorter run has fewer sequences, so that their last round does not dominate its time."""
 RATE_SHARE_MIN = 0.5
 """So has a run with a low `--rate`, down to this share."""
-LANES_AMONG_MANY_WORKLOADS = 16
-TURNS_AMONG_MANY_WORKLOADS = 4
-"""Many workloads run at low rates. The sequences of each service get the time that this saves."""
+LANES_PER_SERVICE = 16
+TURNS_PER_SERVICE = 4
+STEPS_PER_SERVICE = 1000
+WORKLOADS_RATE_SHARE = 0.4
+BACKGROUND_PROBE_PAUSE_S = 8.0
+"""In a run that favours sequences, the repetitive load yields to them by these two."""
+
+
+def favours_sequences(options: Options) -> bool:
+    """Return whether the sequences get most of the host. Many workloads would leave each service only a few steps."""
+    return options.has_many_workloads and options.duration_s >= FULL_DURATION_S
 
 
 def _obstacle(options: Options) -> str:
@@ -62,8 +70,8 @@ def create_sequences(
     rate_share = max(RATE_SHARE_MIN, (options.rate or RATE_PER_S) / RATE_PER_S)
     intensity = min(1.0, options.duration_s / FULL_DURATION_S, rate_share)
     plan = Plan(load_tables(options.workloads), options.seed, conditions, intensity)
-    if options.has_many_workloads and options.duration_s >= FULL_DURATION_S:
-        plan = plan._replace(lanes_min=LANES_AMONG_MANY_WORKLOADS, turns=TURNS_AMONG_MANY_WORKLOADS)
+    if favours_sequences(options):
+        plan = plan._replace(lanes_min=LANES_PER_SERVICE, turns=TURNS_PER_SERVICE, steps=STEPS_PER_SERVICE)
     return SequenceRunner(
         context.recorder,
         plan,

@@ -2,6 +2,9 @@
 
 A *lane* runs one sequence after another. A sequence takes a round of steps, waits for a fault, and compares the
 contents. After a few rounds it removes its objects. Those that are alive when the cluster has healed get a last round.
+
+Beside other workloads on a small host, a step takes ten times as long as alone. A plan may therefore add two *sprints*,
+in which only the sequences run: one builds states before the first fault, and one examines them after healing.
 """
 
 from __future__ import annotations
@@ -9,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import math
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -41,6 +45,10 @@ FAULT_POLL_S = 0.2
 READ_RETRY_S = 0.3
 STOP_GRACE_S = 1.0
 FINAL_READ_ATTEMPTS = 4
+FIRST_SPRINT_SHARE = 0.4
+"""The share of a plan's steps at which the first sprint ends."""
+FIRST_SPRINT_S_MAX = 12.0
+LAST_SPRINT_S_MAX = 10.0
 
 
 class Access(NamedTuple):
@@ -66,11 +74,22 @@ class Plan(NamedTuple):
     """Each service has at least this many lanes."""
     turns: int | None = None
     """How many lanes of a service take a step at once. By default, all do."""
+    steps: int = 0
+    """The number of steps for each service that the sprints try to reach."""
 
     def count_lanes(self, table: type[Table]) -> int:
         share = self.intensity / len({other.service for other in self.tables})
         of_service = sum(other.sequences for other in self.tables if other.service == table.service)
         return math.ceil(max(share * table.sequences, self.lanes_min * table.sequences / of_service))
+
+
+class Generated(NamedTuple):
+    """A sequence with the sources of its steps and of its pauses."""
+
+    table: type[Table]
+    sequence: TwinSequence
+    generator: StepGenerator
+    pace: Random
 
 
 def _while_young(sequence: TwinSequence, steps: Iterator[Step]) -> Iterator[Step]:
@@ -91,7 +110,7 @@ class SequenceRunner(BaseWorkload):
         self._accesses = cluster, twin
         self._start = cluster.start
         self._stage = Stage(
-            recorder, cluster.new_client, twin.start, count_faults, self._wait_for_fault, self._elapsed_s
+            recorder, cluster.new_client, twin.start, count_faults, self._wait_for_fault, self._elapsed_s, Counter()
         )
         self._sides: list[Side] = []
         self._shared: dict[tuple[str, bool], object] = {}
@@ -99,6 +118,9 @@ class SequenceRunner(BaseWorkload):
         turns = plan.turns or sum(map(plan.count_lanes, plan.tables))
         self._turns = {table.service: Turns(turns) for table in plan.tables}
         self._failed_writes = FailedWrites(self._begin_again)
+        self._numbers = {table: itertools.count(1) for table in plan.tables}
+        self._orders = {table: OrderCounts() for table in plan.tables}
+        self._first_sequences: list[Generated] = []  # one for each lane
         self._highest_number = 0
         self._began_ns = 0
 
@@ -114,6 +136,34 @@ class SequenceRunner(BaseWorkload):
             access.start(self._prepare(side), "sequences")
             for access, side in zip(self._accesses, self._sides, strict=True)
         )
+        self._began_ns = self.recorder.now_ns()
+        plan = self._plan
+        if plan.script is None:
+            lanes = [table for table in plan.tables for _ in range(plan.count_lanes(table))]
+            self._first_sequences = list(map(self._generate, lanes))
+        if plan.steps:
+            await self._start(run_together(map(self._sprint_ahead, self._first_sequences)), "sequences")
+
+    async def _sprint_ahead(self, generated: Generated) -> None:
+        _, sequence, generator, _ = generated
+        for step in self._draw_sprint(sequence, generator, FIRST_SPRINT_SHARE * self._plan.steps, FIRST_SPRINT_S_MAX):
+            loss = Loss.NONE if step.loss is Loss.IN_FAULT else step.loss
+            await self._perform_in_turn(sequence, Step(step.operation, step.arguments, loss), None)
+
+    def _draw_sprint(
+        self, sequence: TwinSequence, generator: StepGenerator, goal: float, end_s: float
+    ) -> Iterator[Step]:
+        """Yield steps until the service has had `goal` of them, or the time is up."""
+
+        def goes_on() -> bool:
+            needs_steps = self._stage.compared_steps[sequence.service] < goal
+            return needs_steps and self._elapsed_s() < end_s and not sequence.has_ended
+
+        while goes_on():
+            for step in generator.draw_round():
+                yield step
+                if not goes_on():
+                    return
 
     async def _prepare(self, side: Side) -> None:
         await side.client.start()
@@ -121,7 +171,6 @@ class SequenceRunner(BaseWorkload):
             self._shared[table.name, side.is_twin] = await table.prepare(side)
 
     async def run(self) -> None:
-        self._began_ns = self.recorder.now_ns()
         script = self._plan.script
         work = self._start(self._run_lanes() if script is None else self._replay(script), "sequences")
         await run_together([self._wait_unless_cancelled(work), self._cancel_after_stop(work)])
@@ -139,12 +188,15 @@ class SequenceRunner(BaseWorkload):
                 await work
 
     async def _run_lanes(self) -> None:
-        lanes = []
-        for table in self._plan.tables:
-            numbers = itertools.count(1)
-            counts = OrderCounts()
-            lanes += [self._run_lane(table, numbers, counts) for _ in range(self._plan.count_lanes(table))]
-        await run_together(lanes)
+        await run_together(map(self._run_lane, self._first_sequences))
+
+    def _generate(self, table: type[Table]) -> Generated:
+        number = next(self._numbers[table])
+        seed = f"{self._plan.seed}/{table.name}/{number}"
+        sequence = self._begin(table, number)
+        generator = StepGenerator(table, Dice(seed, self._plan.conditions), self._orders[table], sequence.can_retry)
+        self._alive[sequence] = generator
+        return Generated(table, sequence, generator, Random(f"{seed}/pace"))
 
     def _begin(self, table: type[Table], number: int) -> TwinSequence:
         cluster, twin = (table(side, number, self._shared[table.name, side.is_twin]) for side in self._sides)
@@ -160,13 +212,9 @@ class SequenceRunner(BaseWorkload):
     def _table_of(self, script: Script) -> type[Table]:
         return next(table for table in self._plan.tables if table.name == script.table)
 
-    async def _run_lane(self, table: type[Table], numbers: Iterator[int], counts: OrderCounts) -> None:
-        for number in numbers:
-            seed = f"{self._plan.seed}/{table.name}/{number}"
-            pace = Random(f"{seed}/pace")
-            sequence = self._begin(table, number)
-            generator = StepGenerator(table, Dice(seed, self._plan.conditions), counts, sequence.can_retry)
-            self._alive[sequence] = generator
+    async def _run_lane(self, generated: Generated) -> None:
+        while True:
+            table, sequence, generator, pace = generated
             run_steps = partial(self._run_steps, sequence, generator, pace)
             for _ in range(pace.randint(*ROUNDS)):
                 faults = sequence.faults_checked
@@ -186,6 +234,7 @@ class SequenceRunner(BaseWorkload):
             del self._alive[sequence]
             self._failed_writes.collect(sequence, is_healed=False)
             await self.wait_for_stop(READ_RETRY_S)
+            generated = self._generate(table)
 
     async def _run_steps(
         self, sequence: TwinSequence, generator: StepGenerator, pace: Random, steps: Iterator[Step]
@@ -257,9 +306,10 @@ class SequenceRunner(BaseWorkload):
 
     async def _finish(self, sequence: TwinSequence, generator: StepGenerator | None) -> None:
         """Compare the contents, and take further steps, which show the state that no read returns."""
+        sprint_end_s = self._elapsed_s() + LAST_SPRINT_S_MAX
         for attempt in range(1, FINAL_READ_ATTEMPTS + 1):
             is_last = attempt == FINAL_READ_ATTEMPTS
-            if await self._perform_healed(sequence, Step(CONTENTS), Incomparable if is_last else None):
+            if await self._perform_in_turn(sequence, Step(CONTENTS), Incomparable if is_last else None):
                 break
             await asyncio.sleep(attempt * attempt * READ_RETRY_S)
         else:
@@ -267,11 +317,16 @@ class SequenceRunner(BaseWorkload):
         steps: Iterable[Step] = ()
         if generator is not None:
             generator.note_fault()
-            steps = itertools.chain(_while_young(sequence, generator.draw_round()), generator.draw_ending())
+            sprint = self._draw_sprint(sequence, generator, self._plan.steps, sprint_end_s)
+            steps = itertools.chain(
+                _while_young(sequence, itertools.chain(generator.draw_round(), sprint)), generator.draw_ending()
+            )
         for step in itertools.chain(steps, [Step(CONTENTS), Step(REMOVE)]):
-            await self._perform_healed(sequence, Step(step.operation, step.arguments), NotServed)
+            await self._perform_in_turn(sequence, Step(step.operation, step.arguments), NotServed)
 
-    async def _perform_healed(self, sequence: TwinSequence, step: Step, inexcusable: type[Incomparable] | None) -> bool:
+    async def _perform_in_turn(
+        self, sequence: TwinSequence, step: Step, inexcusable: type[Incomparable] | None
+    ) -> bool:
         async with self._turns[sequence.service].take():
             return await sequence.perform(step, inexcusable=inexcusable)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import NamedTuple
@@ -29,7 +30,7 @@ CALL_DEADLINE_S = 20.0
 WAITED_OUT_S = 0.9 * CALL_DEADLINE_S
 """A client may give up shortly before its deadline."""
 STEP_TIMEOUT_S = 60.0
-AGE_S_MAX = 180.0
+AGE_S_MAX = 240.0
 """An older sequence is not compared any more, because the services' own timers, from five minutes up, could end."""
 
 
@@ -44,6 +45,8 @@ class Stage(NamedTuple):
     wait_for_fault: Callable[[int], Awaitable[None]]
     """Waits for a few seconds, or until there have been more faults than this."""
     elapsed_s: Callable[[], float]
+    compared_steps: Counter[str]
+    """By service."""
 
 
 class TwinSequence:
@@ -103,6 +106,7 @@ class TwinSequence:
         if not self.has_ended and twin == cluster:
             twin, cluster = abbreviate(twin), abbreviate(cluster)
         self._record("ok", comparison(twin, cluster, calls.program() if self.has_ended else None))
+        stage.compared_steps[self.service] += 1
         if step.operation == CONTENTS:
             self.faults_checked = faults
         return True

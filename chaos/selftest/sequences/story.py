@@ -157,6 +157,23 @@ class FailedSequence:
             yield from _summarise(self._faults_between(index, following))
         yield from self._annotate(shown[-1], _excerpt(self._decisive_calls()))
         yield from self._replies()
+        yield from self._since_last_match()
+
+    def _since_last_match(self) -> Iterator[str]:
+        """Say what has happened since the same check last passed, which has probably brought the difference out."""
+        last = len(self._steps) - 1
+        matches = [index for index in range(last) if self._steps[index].operation == self._last.operation]
+        if self._last.operation == RETRY:
+            matches = [index for index in matches if set(self._decisive_calls()) <= set(self._calls[index])]
+        if self._last.operation not in (RETRY, CONTENTS) or not matches:
+            return
+        match = matches[-1]
+        writes = dict.fromkeys(self._steps[index].operation for index in range(match + 1, last) if self._calls[index])
+        faults = "; ".join(map(str, self._faults_between(match, last)))
+        yield (
+            f"# both still agreed on this at {shown_s(self._began_ns(match)):.1f} s; "
+            f"steps since: {', '.join(writes) or 'none'}; faults since: {faults or 'none'}"
+        )
 
     def _program(self) -> Iterator[str]:
         yield "# Paste this into `python -m asyncio`, in the environment that `tenfold env` prints."

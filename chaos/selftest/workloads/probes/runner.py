@@ -46,6 +46,7 @@ class ProbeRunner(BaseWorkload):
         faults: Collection[str],
     ) -> None:
         super().__init__(recorder)
+        self.background_pause_s = BACKGROUND_PAUSE_S
         promised = [probe for probe in probes if probe.unless_fault not in faults]
         self._probes = [probe for probe in promised if not probe.background]
         self._background_probes = [probe for probe in promised if probe.background]
@@ -134,7 +135,7 @@ class ProbeRunner(BaseWorkload):
         for turn in itertools.count():
             if not self.quiet:
                 self._repeat_background_probes(turn)
-            if await self.wait_for_stop(BACKGROUND_PAUSE_S):
+            if await self.wait_for_stop(self.background_pause_s):
                 break
         for failover in self._failovers:  # A run that ends early leaves its last failover unfinished.
             failover.end(moved_shards=())

@@ -2,6 +2,8 @@
 
 import asyncio
 
+import pytest
+
 from tenfold.chaos.selftest.sequences import generator, turns
 from tenfold.chaos.selftest.sequences.dice import Conditions, Dice
 from tenfold.chaos.selftest.sequences.orders import AGAIN, FAULT, OrderCounts, orders_of_repetition
@@ -24,6 +26,7 @@ def count_orders():
     return len(counts)
 
 
+@pytest.mark.long
 def test_a_run_has_more_orders_than_with_independent_steps(monkeypatch):
     guided = count_orders()
     monkeypatch.setattr(generator, "CANDIDATES", 1)

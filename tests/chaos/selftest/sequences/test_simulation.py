@@ -13,12 +13,14 @@ from tenfold.chaos.selftest.sequences.steps import Step
 from tenfold.chaos.selftest.sequences.table import VARIANTS
 from tenfold.chaos.selftest.sequences.tables import kv
 from tenfold.chaos.selftest.sim import case as cases
+from tenfold.chaos.selftest.sim import run as simulation
 from tenfold.chaos.selftest.sim.faults.schedule import kinds_for_seed
 from tenfold.chaos.selftest.sim.oracles.failures import FailureKind
 from tenfold.chaos.selftest.sim.run import Options, Sequences, run_seed
 from tenfold.chaos.selftest.sim.shrink import Shrinker
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node.engines.cache.durable import persistence
+from tenfold.node.engines.queue.deduplication import DeduplicationTable
 from tenfold.node.storage.view import ServiceView
 
 pytestmark = pytest.mark.long
@@ -98,6 +100,38 @@ def test_a_write_that_failed_under_faults_must_work_after_healing(monkeypatch, e
     result = run_seed(with_failovers("kv"))
     assert attempts and results_of(result) == {"kv-fault-transparent": expected}
     assert result.verdict == "ok" if expected == "held" else "after healing, write()" in result.reasons[0]
+
+
+@pytest.fixture
+def sprints(monkeypatch):
+    plan = simulation.Plan
+    monkeypatch.setattr(simulation, "Plan", lambda *fields: plan(*fields, lanes_min=8, turns=4, steps=300))
+
+
+def test_sprints_reach_the_planned_steps(sprints):
+    result = run_seed(with_failovers("kv", duration_s=3))
+    (row,) = (row for row in result.guarantees if row.name == "kv-fault-transparent")
+    assert result.verdict == "ok" and int(row.evidence.split()[0]) >= 300
+
+
+def test_a_retry_follows_a_failover_and_the_removal_of_its_data(sprints, monkeypatch):
+    def find_only_stored(self, *arguments):
+        """A leader forgets the ids of the messages that it has inherited, once they are deleted."""
+        original = find_original(self, *arguments)
+        is_stored = self._sql("SELECT 1 FROM message WHERE id=?", (original,)).fetchone()
+        return original if is_stored or original in vars(self).get("own", ()) else None
+
+    def record_as_own(self, queue, key, message_id):
+        vars(self).setdefault("own", set()).add(message_id)
+        record(self, queue, key, message_id)
+
+    find_original, record = DeduplicationTable.find_original, DeduplicationTable.record
+    monkeypatch.setattr(DeduplicationTable, "find_original", find_only_stored)
+    monkeypatch.setattr(DeduplicationTable, "record", record_as_own)
+    result = run_seed(with_failovers("queue"))
+    assert any(
+        "retry of the acknowledged client.queue.send(" in reason and "kill n" in reason for reason in result.reasons
+    )
 
 
 def lose_tags(monkeypatch):
