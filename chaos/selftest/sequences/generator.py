@@ -31,6 +31,7 @@ LOSS_SHARE = 0.08
 LOSS_IN_FAULT_SHARE = 0.4
 """The share of rounds whose last reply is held back until the next fault, so that a new leader gets the retry."""
 RETRY_AFTER_DRAINING_SHARE = 0.3
+EARLY_ENDING_SHARE = 0.5
 
 
 class Candidate(NamedTuple):
@@ -74,6 +75,10 @@ class StepGenerator:
             yield from self._retry_if_due()
             loss = self._draw_loss(is_last=not remaining)
             yield self._draw(self._draining if only_drains else self._enabled, loss, may_repeat=not only_drains)
+
+    def ends_early(self) -> bool:
+        """Draw whether the ending directly follows the last fault. Further rounds may delete what it would retry."""
+        return self._can_retry() and self._dice.random() < EARLY_ENDING_SHARE
 
     def draw_ending(self) -> Iterator[Step]:
         """Yield each operation that removes data, and then a retry of the writes that have stored it.

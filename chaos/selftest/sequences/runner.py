@@ -317,10 +317,10 @@ class SequenceRunner(BaseWorkload):
         steps: Iterable[Step] = ()
         if generator is not None:
             generator.note_fault()
-            sprint = self._draw_sprint(sequence, generator, self._plan.steps, sprint_end_s)
-            steps = itertools.chain(
-                _while_young(sequence, itertools.chain(generator.draw_round(), sprint)), generator.draw_ending()
-            )
+            if not generator.ends_early():
+                sprint = self._draw_sprint(sequence, generator, self._plan.steps, sprint_end_s)
+                steps = _while_young(sequence, itertools.chain(generator.draw_round(), sprint))
+            steps = itertools.chain(steps, generator.draw_ending())
         for step in itertools.chain(steps, [Step(CONTENTS), Step(REMOVE)]):
             await self._perform_in_turn(sequence, Step(step.operation, step.arguments), NotServed)
 

@@ -28,7 +28,8 @@ Method = TypeVar("Method", bound=Callable[..., Awaitable[object]])
 LONG_S = 10_000
 VARIANTS = 6
 """A table may choose settings by a sequence's number. Numbers that are equal modulo this get the same ones."""
-RETRIED_CALLS_MAX = 8
+RETRIES_AT_EACH_END = 3
+"""A step retries the oldest calls, which have met the most faults and removals, and the newest."""
 POLLS_MAX = 200
 POLL_S = 0.03
 
@@ -155,7 +156,8 @@ class Table:
         Saved cases may have a `position`, which chooses one call.
         """
         await self.lost_replies.send_again(self.side.client)
-        chosen = self.retries[-RETRIED_CALLS_MAX:]
+        chosen = list(self.retries)
+        del chosen[RETRIES_AT_EACH_END:-RETRIES_AT_EACH_END]
         if chosen and position is not None:
             chosen = [count_back(self.retries, position)]
         replies = {}

@@ -114,6 +114,7 @@ def test_sprints_reach_the_planned_steps(sprints):
     assert result.verdict == "ok" and int(row.evidence.split()[0]) >= 300
 
 
+@pytest.mark.extended
 def test_a_retry_follows_a_failover_and_the_removal_of_its_data(sprints, monkeypatch):
     def find_only_stored(self, *arguments):
         """A leader forgets the ids of the messages that it has inherited, once they are deleted."""
