@@ -203,6 +203,11 @@ async def serve(
             if not request.is_disconnected and not isinstance(error, Dropped):
                 raise
             return web.Response()  # Nobody receives it. An exception would make aiohttp log a traceback.
+        except asyncio.CancelledError:
+            # At the exit of the process, aiohttp's wait for this handler is cancelled too. It must notice that first,
+            # or else it sets the result of a cancelled future.
+            await asyncio.sleep(0)
+            raise
         finally:
             del running[request]
             request.log_out()  # Otherwise its credential would keep a listener for every request.

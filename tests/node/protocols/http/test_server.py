@@ -7,6 +7,7 @@ import pytest
 from aiohttp.test_utils import make_mocked_request
 
 from tenfold.node.protocols.http.server import Request, Response, serve
+from tests.waiting import until
 
 
 def test_a_plus_is_a_space_in_the_query_string_but_not_in_the_path():
@@ -44,3 +45,25 @@ async def test_a_client_that_disconnects_during_its_upload_is_not_logged_as_an_e
         await writer.wait_closed()
         await stop()
     assert [record.getMessage() for record in caplog.records if record.exc_info] == []
+
+
+async def test_a_handler_ends_quietly_if_the_process_exits_while_the_server_waits_for_it():
+    handlers = []
+
+    async def poll_forever(request):
+        handlers.append((asyncio.current_task(), request.connection.get_protocol()))
+        await asyncio.Event().wait()
+
+    with socket.create_server(("127.0.0.1", 0)) as listening:
+        stop = await serve(poll_forever, [listening])
+        _, writer = await asyncio.open_connection(*listening.getsockname())
+        writer.write(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        ((handler, connection),) = await until(lambda: handlers)
+        stopping = asyncio.create_task(stop())
+        await until(lambda: connection._handler_waiter)
+        handler.cancel()
+        stopping.cancel()
+        await asyncio.wait([handler, stopping])
+        writer.close()
+        await writer.wait_closed()
+    assert handler.cancelled()
