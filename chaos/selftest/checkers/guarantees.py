@@ -15,11 +15,29 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from enum import StrEnum
+from types import MappingProxyType
 from typing import NamedTuple, Protocol
 
 import msgspec
 
 from tenfold.chaos.base.report.markup import format_count
+
+SERVICE_BY_WORKLOAD = MappingProxyType(
+    {
+        "kv": "kv",
+        "lock": "lock",
+        "queue": "queue",
+        "sqs": "queue",
+        "stream": "stream",
+        "kafka": "stream",
+        "blob": "blob",
+        "s3": "blob",
+        "cache": "cache",
+        "redis": "cache",
+        "jobs": "cache",
+    }
+)
+"""The core service that each workload uses."""
 
 
 class GuaranteeResult(StrEnum):

@@ -19,10 +19,9 @@ from tenfold.chaos.base.report.clock import shown_s
 from tenfold.chaos.base.report.markup import format_count, shorten
 from tenfold.chaos.nemesis.catalog import has_effect, step_named
 from tenfold.chaos.nemesis.effects import Effect
-from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
+from tenfold.chaos.selftest.checkers.guarantees import SERVICE_BY_WORKLOAD, Assessment, Guarantee
 from tenfold.chaos.selftest.checkers.result import Witness
 from tenfold.chaos.selftest.history import Event, History
-from tenfold.chaos.selftest.sequences.catalog import SERVICE_BY_WORKLOAD
 
 EXCEPTION = "exception"
 LOG_READ = "log-read"

@@ -11,8 +11,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from tenfold.chaos.selftest.checkers.guarantees import Assessment, GuaranteeResult
-from tenfold.chaos.selftest.sequences.catalog import SERVICE_BY_WORKLOAD
+from tenfold.chaos.selftest.checkers.guarantees import SERVICE_BY_WORKLOAD, Assessment, GuaranteeResult
 
 OF_WHOLE_SERVICE = frozenset({"fault-transparent", "long-calls"})
 """These compare the results of any calls, so they overlap with every promise that a client can observe."""

@@ -12,9 +12,13 @@ from typing import NamedTuple
 
 from tenfold.chaos.base.verdicts import Verdict, worst_verdict
 from tenfold.chaos.selftest.checkers.cluster import CLUSTER_GUARANTEES
-from tenfold.chaos.selftest.checkers.guarantees import MOST_TELLING_FIRST, Assessment, GuaranteeResult
+from tenfold.chaos.selftest.checkers.guarantees import (
+    MOST_TELLING_FIRST,
+    SERVICE_BY_WORKLOAD,
+    Assessment,
+    GuaranteeResult,
+)
 from tenfold.chaos.selftest.checkers.result import CheckResult, Result, describe_writes
-from tenfold.chaos.selftest.sequences.catalog import SERVICE_BY_WORKLOAD
 from tenfold.chaos.selftest.verdict import combine_results
 
 CLUSTER = "cluster"

@@ -7,26 +7,11 @@ from collections.abc import Iterable
 from types import MappingProxyType
 from typing import TYPE_CHECKING
 
-from tenfold.chaos.selftest.checkers.guarantees import Guarantee
+from tenfold.chaos.selftest.checkers.guarantees import SERVICE_BY_WORKLOAD, Guarantee
 
 if TYPE_CHECKING:
     from tenfold.chaos.selftest.sequences.table import Table
 
-SERVICE_BY_WORKLOAD = MappingProxyType(
-    {
-        "kv": "kv",
-        "lock": "lock",
-        "queue": "queue",
-        "sqs": "queue",
-        "stream": "stream",
-        "kafka": "stream",
-        "blob": "blob",
-        "s3": "blob",
-        "cache": "cache",
-        "redis": "cache",
-        "jobs": "cache",
-    }
-)
 TRANSPARENT = "transparent"
 """In `--require`, the guarantees of fault transparency."""
 PROTOCOLS_WITH_TABLES = ("s3", "sqs", "kafka")

@@ -32,12 +32,12 @@ from tenfold.chaos.nemesis.entry import Entry
 from tenfold.chaos.nemesis.faults.clients import FAULTS_OF_CLIENTS
 from tenfold.chaos.nemesis.schedules.timeline import Timeline
 from tenfold.chaos.selftest.bugs.patch import patched
-from tenfold.chaos.selftest.checkers.guarantees import Assessment, GuaranteeResult
+from tenfold.chaos.selftest.checkers.guarantees import SERVICE_BY_WORKLOAD, Assessment, GuaranteeResult
 from tenfold.chaos.selftest.checkers.node_exceptions import parse_tracebacks
 from tenfold.chaos.selftest.checkers.overlaps import withdraw_overlapping
 from tenfold.chaos.selftest.checkers.replicas import find_disagreements
 from tenfold.chaos.selftest.checkers.timeline import TimedFault, find_timed_faults
-from tenfold.chaos.selftest.sequences.catalog import SERVICE_BY_WORKLOAD, load_tables, services_of
+from tenfold.chaos.selftest.sequences.catalog import load_tables, services_of
 from tenfold.chaos.selftest.sequences.dice import Conditions
 from tenfold.chaos.selftest.sequences.runner import Plan
 from tenfold.chaos.selftest.sequences.steps import Script

@@ -60,7 +60,7 @@ async def test_a_handler_ends_quietly_if_the_process_exits_while_the_server_wait
         writer.write(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n")
         ((handler, connection),) = await until(lambda: handlers)
         stopping = asyncio.create_task(stop())
-        await until(lambda: connection._handler_waiter)
+        await until(lambda: connection._handler_waiter is not None)
         handler.cancel()
         stopping.cancel()
         await asyncio.wait([handler, stopping])
