@@ -36,7 +36,7 @@ class Observer(LockClients):
 
     async def open(self) -> None:
         await super().open()
-        feeds = FeedRecorder(self._slot.client._context, self.recorder)
+        feeds = FeedRecorder(self._slot.client._context, self.recorder, lock_prefix(self._context.seed))
         self._background_tasks.append(self._slot.start(feeds.run(), "feeds"))
         self._census_tasks = [self._slot.start(self._census.run(shard), "census") for shard in self._shards]
 
@@ -61,6 +61,9 @@ class Observer(LockClients):
 
     async def read_back(self) -> None:
         """Read both registers of every lock that has been used, and wait until all locks are free."""
+        for task in (*self._background_tasks, *self._census_tasks):
+            if task.done():
+                task.result()  # It ends only with an error, after which the checker would lack its evidence.
         await cancel_and_wait(self._census_tasks)
         resources = [*(resource for lane in self.lanes for resource in lane.resources), *self._probed]
         registers = [register for resource in resources for register in resource.registers]

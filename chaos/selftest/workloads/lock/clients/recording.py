@@ -203,9 +203,10 @@ def _record_outcome(complete: RecordCompletion, future: asyncio.Future[Reply | T
 
 
 class FeedRecorder:
-    """Records every change of holder in every shard, from the start of the log."""
+    """Records every change of holder of the locks whose names start with `prefix`, from the start of the logs."""
 
-    def __init__(self, context: ClientContext, recorder: Recorder) -> None:
+    def __init__(self, context: ClientContext, recorder: Recorder, prefix: str) -> None:
+        self._prefix = prefix
         self._context = context
         self._recorder = recorder
         self._positions: dict[int, FeedPosition] = {}  # by shard: where its feed resumes
@@ -236,7 +237,7 @@ class FeedRecorder:
             async for position, event in changes:
                 self._positions[shard] = position
                 self._record_leader_change(shard)
-                if event is not None:
+                if event is not None and event.name.startswith(self._prefix):
                     self._record_event(shard, event)
 
     def _record_leader_change(self, shard: int) -> None:
