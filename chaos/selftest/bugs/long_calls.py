@@ -35,7 +35,7 @@ async def scans_end_at_errors(scan: Scan) -> AsyncGenerator[KvItem, None]:
 
 @plant(_Acquisition, "_retry_deadline", simulated=False, workload="lock")
 def waiters_give_up(acquisition: _Acquisition, error: TenfoldError) -> float:
-    """A wait without a limit ends as soon as one of its requests has failed."""
+    """A wait for a lock ends as soon as one of its requests has failed."""
     return min(ORIGINAL_RETRY_DEADLINE(acquisition, error), acquisition._started_at)
 
 

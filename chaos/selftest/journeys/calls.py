@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Sequence
 from copy import copy
+from io import IOBase
 from typing import Generic, ParamSpec, Self, TypeVar
 
 from tenfold.chaos.base.report.markup import format_count, shorten
@@ -53,6 +54,10 @@ class WrongResult(Exception):
 def show(value: object) -> str:
     if inspect.isroutine(value):
         return value.__name__
+    if inspect.isasyncgen(value):
+        return f"{value.__name__}()"
+    if isinstance(value, IOBase):
+        return "file"
     if isinstance(value, tuple) and any(map(callable, value)):  # The functions of a reducer would show their addresses.
         return f"{type(value).__name__}(...)"
     if isinstance(value, bytes) and len(value) > SHOWN_CHARACTERS_MAX:

@@ -88,6 +88,13 @@ class Journey:
         """End the preparation, for which the faults wait."""
         self.prepared.set()
         await self.course.begun.wait()
+        # The client's own requests, such as renewals, take this default. The preparation needed a longer one.
+        self.client._context.deadline_s = SHORT_DEADLINE_S
+
+    def announce_end(self) -> None:
+        self.is_over = True
+        self.client._context.deadline_s = LONG_DEADLINE_S
+        self.announce_disruption()
 
     def announce_disruption(self) -> None:
         self._disruption.set()
@@ -244,10 +251,10 @@ class Journey:
     async def keep_iterating(
         self, call: Call[AsyncIterable[R]], view: Callable[[R], object], expected: list[Any]
     ) -> None:
-        """Run a finite iterator again and again, and stop at a random item until a disruption begins."""
+        """Run a finite iterator again and again, and stop at an early item until a disruption begins."""
 
         async def read(items: AsyncIterable[R]) -> list[object]:
-            stop_at = self.rng.randrange(len(expected) // 2)
+            stop_at = self.rng.randint(0, len(expected) // 8)  # Later, it may have prefetched all the rest.
             seen: list[object] = []
             async for item in items:
                 if len(seen) == stop_at:

@@ -83,7 +83,7 @@ class Receipts:
         self._journey = ledger.journey
         self._is_ordered = is_ordered
         self._may_repeat = may_repeat
-        self._received_ns: dict[bytes, int] = {}
+        self._received: set[bytes] = set()
         self._excused: set[bytes] = set()
         self._next_positions: defaultdict[str, int] = defaultdict(int)
 
@@ -93,13 +93,13 @@ class Receipts:
         if item is None or item not in self._ledger.writes:
             raise WrongResult(self.call, f"gave the {noun} {item!r}, which nobody had written", 0)
         write = self._ledger.writes[item]
-        if item in self._received_ns:
+        if item in self._received:
             if not self._may_repeat:
                 raise WrongResult(self.call, f"gave the {noun} {item!r} twice instead of once", write.sent_ns)
             return
         if self._is_ordered:
             self._check_order(item, write)
-        self._received_ns[item] = self._journey.now_ns()
+        self._received.add(item)
         self._journey.confirm(self.call)
 
     def _check_order(self, item: bytes, write: Write) -> None:
@@ -116,10 +116,10 @@ class Receipts:
     def _last_right_ns(self, missing: bytes) -> int:
         write = self._ledger.writes[missing]
         previous = self._ledger.lanes[write.lane][max(0, write.position - 1)]
-        return min(write.sent_ns, self._received_ns.get(previous, write.sent_ns))
+        return self._ledger.writes[previous].sent_ns
 
     def _missing(self, items: Sequence[bytes]) -> list[bytes]:
-        unseen = (item for item in items if item not in self._received_ns and item not in self._excused)
+        unseen = (item for item in items if item not in self._received and item not in self._excused)
         return [item for item in unseen if self._ledger.writes[item].is_acknowledged]
 
     def excuse_earlier_writes(self) -> None:
@@ -136,7 +136,7 @@ class Receipts:
             return WrongResult(self.call, f"never gave {count}, first {missing[0]!r}", self._last_right_ns(missing[0]))
 
         await self._journey.eventually(find_missing)
-        for item in self._received_ns:
-            if (write := self._ledger.writes[item]).refusal:
+        for item, write in self._ledger.writes.items():
+            if write.refusal and item in self._received:
                 problem = f"gave {item!r}, although its write had failed with the definite error {write.refusal}"
                 raise WrongResult(self.call, problem, write.sent_ns)

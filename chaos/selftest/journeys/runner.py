@@ -18,16 +18,21 @@ from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, run_t
 from tenfold.client.client import Client
 from tenfold.cluster.errors import TenfoldError
 
-DISCONNECTIONS_S = (3.5, 0.0, 0.6)
-"""Their lengths in turn. The first outlasts a short deadline, lease or session, and retries must hide the others."""
+DISCONNECTIONS_S = (3.5, 0.0, 2.5, 0.6)
+"""Their lengths in turn. Two outlast a short deadline, and the first also a short lease or session."""
 CONNECTED_S = (2.0, 8.0)
 FIRST_DISCONNECTION_AFTER_S = 5.0
 """The first fault of nodes comes alone, so that a violation which it causes has no second explanation."""
-MESSAGES_BEFORE_CUT_MAX = 8
+MESSAGES_BEFORE_CUT = (0, 1, 1, 1, 2, 3, 5, 8)
+"""After one message, a request has arrived and its reply is lost."""
 CUT_WITHIN_S = 0.2
 PATIENCE_ANSWERS = 90
 """After healing, a journey is stuck once its client has had so many answers. They take more than two long polls."""
 END_TIMEOUT_S = 240.0
+
+
+class _AlreadyViolated(Exception):
+    """Another journey has decided the service's result. The same bug could make this one wait for a minute."""
 
 
 class JourneyRunner(BaseWorkload):
@@ -50,6 +55,7 @@ class JourneyRunner(BaseWorkload):
         self._course = Course(new_client(), recorder.now_ns, shards, has_clock_faults, is_quiet=lambda: self.quiet)
         self._journeys: dict[Journey, asyncio.Task[None]] = {}
         self._healed = asyncio.Event()
+        self._violated_services: set[str] = set()
         recorder.fault_listeners.append(self._notice_fault)
 
     def _notice_fault(self, event: Event) -> None:
@@ -78,8 +84,11 @@ class JourneyRunner(BaseWorkload):
 
         try:
             await journey.client.start()
-            await run_beside(program(journey), self._supervise(journey))
+            await run_beside(program(journey), self._supervise(service, journey))
+        except _AlreadyViolated:
+            pass
         except WrongResult as wrong:
+            self._violated_services.add(service)
             cuts_ns = [cut_ns for cut_ns in journey.link.cuts_ns if cut_ns >= wrong.since_ns]
             record("fail", note=str(wrong), occurred_ns=wrong.since_ns, result=cuts_ns)
         except TenfoldError as error:
@@ -92,15 +101,16 @@ class JourneyRunner(BaseWorkload):
             journey.prepared.set()
             await journey.client.close()
 
-    async def _supervise(self, journey: Journey) -> None:
+    async def _supervise(self, service: str, journey: Journey) -> None:
         """Disrupt a journey until the cluster has healed. Then raise WrongResult or TimeoutError unless it ends."""
         try:
             await self._keep_disconnecting(journey)
         finally:
             journey.link.restore()
         await self._healed.wait()
-        journey.is_over = True
-        journey.announce_disruption()
+        if service in self._violated_services:
+            raise _AlreadyViolated
+        journey.announce_end()
         async with asyncio.timeout(END_TIMEOUT_S):
             await self._find_stuck_call(journey)
 
@@ -113,7 +123,7 @@ class JourneyRunner(BaseWorkload):
         await self._stay_connected(journey, FIRST_DISCONNECTION_AFTER_S)
         for length_s in itertools.cycle(DISCONNECTIONS_S):
             # The first one begins at once, so that even a short run has calls that get no answer at all.
-            journey.link.cut_after(journey.rng.randint(0, MESSAGES_BEFORE_CUT_MAX) if journey.link.cuts_ns else 0)
+            journey.link.cut_after(journey.rng.choice(MESSAGES_BEFORE_CUT) if journey.link.cuts_ns else 0)
             journey.announce_disruption()
             await asyncio.sleep(CUT_WITHIN_S)
             journey.link.cut()

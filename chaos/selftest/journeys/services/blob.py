@@ -16,6 +16,7 @@ from tenfold.chaos.selftest.journeys.journey import SHORT_DEADLINE_S, STEP_S, Jo
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
 from tenfold.client.blob import files
 from tenfold.client.blob.file_objects import Reader, Writer
+from tenfold.client.blob.sources import IO_BYTES
 from tenfold.client.client import Client
 from tenfold.cluster.formats.chunks import BLOCK_BYTES
 from tenfold.proto.gen.blob_pb2 import BlobAnswer, BlobQuery
@@ -38,7 +39,7 @@ async def read_encrypted_fragments(journey: Journey) -> None:
 
 
 async def _keep_downloading(journey: Journey) -> None:
-    """Read one object as a whole, in blocks, in ranges, and into a file, whose download resumes after an error."""
+    """Read one object as a whole, in blocks, and in ranges."""
     blobs = journey.client.blob
     bucket = journey.prefix
     content = journey.rng.randbytes(OBJECT_BYTES)
@@ -59,28 +60,60 @@ async def _keep_downloading(journey: Journey) -> None:
     async def read_on_after_errors(opening: OpenFile) -> bytes:
         async with opening as file:
             assert isinstance(file, Reader)
-            start = file.seek(journey.rng.randrange(BLOCK_BYTES))
+            head = await file.peek(journey.rng.randrange(BLOCK_BYTES))
+            file.seek(len(head))
             await journey.until_disruption()
             while True:
                 with journey.attempting(open_file):
-                    return content[:start] + await file.read()
+                    return head + await file.read()
                 await asyncio.sleep(STEP_S)
 
-    def take_file(_: object) -> bytes:
-        downloaded = path.read_bytes()
-        path.unlink()
-        return downloaded
+    await run_together(
+        [
+            journey.keep_reading(open_file, read_blocks, content),
+            journey.keep_reading(open_file, read_on_after_errors, content),
+            journey.keep_asking(Call(blobs.get, bucket, "video"), lambda data: data, content),
+        ]
+    )
+
+
+async def download_to_file(journey: Journey) -> None:
+    """Let a disruption begin when a part of the file has been written. After an error, the next call resumes."""
+    bucket = journey.prefix
+    content = journey.rng.randbytes(IO_BYTES + OBJECT_BYTES)
+    await journey.steady.blob.create(bucket)
+    await journey.steady.blob.put(bucket, "image", content)
+    has_waited = False
+    await journey.begin()
+
+    async def progress(done: int, total: int) -> None:
+        nonlocal has_waited
+        if done and not has_waited:
+            has_waited = True
+            await journey.until_disruption()
+
+    async def take_file(download: Awaitable[object]) -> bytes:
+        nonlocal has_waited
+        await download
+        has_waited = False
+        await journey.pause()
+        return _read_and_delete(path)
 
     with TemporaryDirectory() as folder:
-        path = Path(folder, "video")
-        await run_together(
-            [
-                journey.keep_reading(open_file, read_blocks, content),
-                journey.keep_reading(open_file, read_on_after_errors, content),
-                journey.keep_asking(Call(blobs.get, bucket, "video"), lambda data: data, content),
-                journey.keep_asking(Call(blobs.download_file, bucket, "video", str(path)), take_file, content),
-            ]
-        )
+        path = Path(folder, "image")
+        call = Call(journey.client.blob.download_file, bucket, "image", str(path), progress=progress)
+        await journey.keep_reading(call, take_file, content)
+
+
+def _read_and_delete(path: Path) -> bytes:
+    content = path.read_bytes()
+    path.unlink()
+    return content
+
+
+def _create_file(path: Path, content: bytes) -> str:
+    path.write_bytes(content)
+    return str(path)
 
 
 class _Upload(NamedTuple):
@@ -138,7 +171,7 @@ async def _keep_uploading(journey: Journey) -> None:
 
 
 async def _check_upload(journey: Journey, upload: _Upload, key: str, content: bytes) -> bool:
-    """Run an upload, and return whether it succeeded. It must store all of `content`, or after an error nothing."""
+    """Run an upload, and return whether it has stored the object. After an error, it may have stored nothing."""
     since_ns = journey.recent_ns()
     deadline_s = journey.draw_deadline_s()
     call = upload.call.within(deadline_s)
@@ -150,7 +183,7 @@ async def _check_upload(journey: Journey, upload: _Upload, key: str, content: by
     if has_succeeded or stored is not None:
         journey.expect(call, stored, content, since_ns, "stored")
         await journey.answer(Call(journey.steady.blob.delete, journey.prefix, key))
-    return has_succeeded
+    return stored is not None
 
 
 async def upload_in_parts(journey: Journey) -> None:
@@ -166,9 +199,8 @@ async def upload_in_parts(journey: Journey) -> None:
     pattern = journey.rng.randbytes(OBJECT_BYTES)
     content = pattern * (files.PART_BYTES // len(pattern) + 1)
     with TemporaryDirectory() as folder:
-        path = Path(folder, "backup")
-        await asyncio.to_thread(path.write_bytes, content)
-        upload = _Upload(Call(journey.client.blob.upload_file, str(path), bucket, "backup"))
+        path = _create_file(Path(folder, "backup"), content)
+        upload = _Upload(Call(journey.client.blob.upload_file, path, bucket, "backup"))
         await journey.until_disruption()
         while not await _check_upload(journey, upload, "backup", content):
             await asyncio.sleep(2 * SHORT_DEADLINE_S)
@@ -215,6 +247,7 @@ def _use_short_pages(client: Client) -> None:
 JOURNEYS = (
     read_replicas,
     read_encrypted_fragments,
+    download_to_file,
     upload_replicas,
     upload_encrypted_fragments,
     upload_in_parts,

@@ -40,7 +40,7 @@ async def read_catalogue(journey: Journey) -> None:
         await journey.until_disruption()
         while scan.cursor is not None and len(items) <= KEYS:
             with journey.attempting(scan_all, SHORT_DEADLINE_S):
-                items += (await scan.page(3 * PAGE_ITEMS)).items
+                items += (await scan.page(journey.rng.choice([3 * PAGE_ITEMS, KEYS, KEYS]))).items
             if scan.cursor is not None and journey.rng.random() < 1 / 2:
                 scan = kv.scan(prefix=prefix, cursor=scan.cursor, deadline_s=journey.draw_deadline_s())
         return [item.key for item in items]

@@ -14,7 +14,7 @@ from tenfold.chaos.selftest.workloads.probes.scenarios import CLOCK_RATIO
 from tenfold.client.lock.held import Held
 from tenfold.cluster.errors import LeaseLost, StaleToken, TenfoldError
 
-SHORT_TTL_S = 2.5
+SHORT_TTL_S = 3.0
 """A long disconnection outlasts it."""
 LONG_TTL_S = 18.0
 RENEWAL_DUE_S = LONG_TTL_S * (CLOCK_RATIO - 1 / 3)
@@ -22,8 +22,10 @@ RENEWAL_DUE_S = LONG_TTL_S * (CLOCK_RATIO - 1 / 3)
 OVERDUE_ANSWERS_MAX = 10
 TURN_S = 4.0
 PERIOD_S = 4.0
+WAIT_S = 4.0
 SLACK_S = 0.25
 ENDLESS_TTL_S = 3000.0
+TAKEN_TWICE = "got a lock that another client holds, instead of waiting"
 
 
 def _is_relied_on(held: Held) -> bool:
@@ -124,12 +126,16 @@ async def hold_throughout(journey: Journey) -> None:
         held = await campaign()
         yield held
         with suppress(TenfoldError):
-            await locks.resign(held)
+            await held.release()
 
     @asynccontextmanager
     async def hold_in_session() -> AsyncIterator[Held]:
         async with session() as lease:
-            yield await lease.acquire(name("session"), wait="forever")
+            held = await lease.acquire(name("session"), wait="forever")
+            await journey.until_disruption()
+            with journey.attempting(session), suppress(LeaseLost):
+                await lease.renew()
+            yield held
 
     @asynccontextmanager
     async def hold_twice() -> AsyncIterator[Held]:
@@ -264,14 +270,26 @@ async def wait_and_inspect(journey: Journey) -> None:
                     if not _is_too_slow(error):
                         raise
                 else:
-                    raise WrongResult(call, "got a lock that another client holds, instead of waiting", starts_ns[0])
+                    raise WrongResult(call, TAKEN_TWICE, starts_ns[0])
+
+    async def wait_from_disruptions() -> None:
+        """A wait that begins in an outage must outlast it too. The next disruption cancels it."""
+        call = Call(locks.acquire, names[1], wait=WAIT_S, deadline_s=SHORT_DEADLINE_S)
+
+        async def wait() -> None:
+            with journey.attempting(call, WAIT_S):
+                await call()
+                raise WrongResult(call, TAKEN_TWICE, starts_ns[0])
+
+        while not journey.is_over:
+            await run_beside(journey.until_disruption(), wait())
 
     tokens = [held.tokens[names[1]]]
     inspections = [
         journey.keep_asking(Call(locks.list, prefix), lambda rows: [row.name for row in rows], names),
         journey.keep_asking(Call(locks.check, names[1]), lambda lock: [row.token for row in lock.holders], tokens),
     ]
-    await run_beside(run_together(inspections), run_periodically(), keep_waiting())
+    await run_beside(run_together(inspections), run_periodically(), keep_waiting(), wait_from_disruptions())
     held.release_in_background()
 
 

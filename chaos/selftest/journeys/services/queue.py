@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 
 from tenfold.chaos.selftest.journeys.calls import Call, WrongResult
-from tenfold.chaos.selftest.journeys.journey import SHORT_DEADLINE_S, Journey, run_beside
+from tenfold.chaos.selftest.journeys.journey import SHORT_DEADLINE_S, STEP_S, Journey, run_beside
 from tenfold.chaos.selftest.journeys.ledger import Ledger, Receipts
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
 from tenfold.client.queue.operations import Message
@@ -16,8 +16,9 @@ from tenfold.cluster.errors import TenfoldError
 
 VISIBILITY_S = 3.0
 UNPROCESSED_SHARE = 0.1
-SLOW_JOB_SHARE = 0.2
+SLOW_JOB_SHARE = 0.3
 WORKERS = 3
+POLL_S = 15.0
 PROMPT_GAP_S = 0.9
 """A client whose writes are answered at shorter intervals had every chance to extend a message in time."""
 NEEDLESS_DELIVERIES_MAX = 1
@@ -25,8 +26,12 @@ NEEDLESS_DELIVERIES_MAX = 1
 STORED_MESSAGES = 6
 
 
-def _skips(journey: Journey) -> bool:
-    return not journey.is_over and journey.rng.random() < UNPROCESSED_SHARE
+async def _process(journey: Journey, ledger: Ledger, message: Message) -> bool:
+    """Return whether the job has succeeded. Unless there is a backlog, some jobs end just as a disruption begins."""
+    is_slow = message.body in ledger.lanes["a"][-1:] and journey.rng.random() < SLOW_JOB_SHARE
+    if is_slow:
+        await journey.until_disruption()
+    return journey.is_over or journey.rng.random() >= (1 / 2 if is_slow else UNPROCESSED_SHARE)
 
 
 async def _wait_until_empty(journey: Journey, queue: str, consume: Call[object]) -> None:
@@ -52,7 +57,7 @@ async def consume_in_order(journey: Journey) -> None:
         with journey.outlasting(call):
             while True:
                 async for message in consumer:
-                    if _skips(journey):
+                    if not await _process(journey, ledger, message):
                         break
                     receipts.add(message.body)
                 else:
@@ -74,10 +79,7 @@ async def run_handlers(journey: Journey) -> None:
     ledger = Ledger(journey, "message")
 
     async def work(message: Message) -> None:
-        is_slow = journey.rng.random() < SLOW_JOB_SHARE
-        if is_slow:
-            await journey.until_disruption()
-        if _skips(journey) or (is_slow and journey.rng.random() < 1 / 2):
+        if not await _process(journey, ledger, message):
             with suppress(TenfoldError):
                 await queues.release(message, deadline_s=SHORT_DEADLINE_S)
         else:
@@ -163,6 +165,37 @@ def _was_served(journey: Journey, answers_ns: Sequence[int], start_ns: int, end_
     return is_prompt and not any(start_ns < cut_ns < end_ns for cut_ns in journey.link.cuts_ns)
 
 
+async def wait_for_message(journey: Journey) -> None:
+    """Wait in one long poll for a message that is sent during a disruption. The poll must not return early."""
+    queues = journey.client.queue
+    queue = journey.prefix
+    ledger = Ledger(journey, "message")
+    call = Call(queues.receive, queue, wait=POLL_S, visibility=VISIBILITY_S, deadline_s=SHORT_DEADLINE_S)
+    receipts = Receipts(ledger, call, is_ordered=False, may_repeat=True)
+    await journey.begin()
+
+    async def keep_receiving() -> None:
+        while True:
+            since_ns = journey.now_ns()
+            with journey.attempting(call, SHORT_DEADLINE_S):
+                if isinstance(message := await call(), Message):
+                    receipts.add(message.body)
+                    await queues.ack_all([message])
+                elif (elapsed_s := (journey.now_ns() - since_ns) / 1e9) < POLL_S - STEP_S:
+                    raise WrongResult(call, f"gave None after {elapsed_s:.1f} s instead of waiting", since_ns)
+            await journey.pause()
+
+    async def send_and_compare() -> None:
+        for _ in journey.rounds():
+            await journey.until_disruption()
+            await journey.pause()
+            item = ledger.new_item("a")
+            await ledger.write(Call(journey.steady.queue.send, queue, item), [item])
+        await receipts.complete()
+
+    await run_beside(send_and_compare(), keep_receiving())
+
+
 async def inspect_backlog(journey: Journey) -> None:
     """Count and list the messages of a partitioned queue that nobody consumes."""
     queues = journey.client.queue
@@ -183,4 +216,4 @@ async def inspect_backlog(journey: Journey) -> None:
     )
 
 
-JOURNEYS = (consume_in_order, run_handlers, work_on_long_job, inspect_backlog)
+JOURNEYS = (consume_in_order, run_handlers, work_on_long_job, wait_for_message, inspect_backlog)

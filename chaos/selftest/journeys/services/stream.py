@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Awaitable
 from functools import partial
 from typing import Any
@@ -20,6 +21,7 @@ LANES = ("a", "b", "c")
 SESSION_S = 3.0
 POLL_S = 15.0
 BREAK_SHARE = 0.03
+STOP_EVERY = 30
 ARCHIVED_BATCHES = 4
 DAY_S = 86_400
 
@@ -29,9 +31,10 @@ def _produce(client: Client, topic: str, lane: str, item: bytes) -> Call[Awaitab
 
 
 async def follow_topic(journey: Journey) -> None:
-    """Wait for new records in every way, while another client writes them."""
+    """Wait for new records in every way, while another client writes them to as many shards as possible."""
     stream = journey.client.stream
-    topic = journey.prefix
+    topics = (f"{journey.prefix}-{number}" for number in range(20))
+    topic = max(topics, key=lambda name: len({stream.shard_of(name, partition) for partition in range(len(LANES))}))
     await journey.steady.stream.create(topic, partitions=len(LANES))
     ledger = Ledger(journey, "record")
     follow = Call(stream.follow, topic, deadline_s=SHORT_DEADLINE_S)
@@ -70,10 +73,18 @@ async def follow_topic(journey: Journey) -> None:
                     raise journey.ended_early(consume)
 
     async def consume_batches() -> None:
-        with journey.outlasting(consume):
-            async for records in consume().batches(2):
-                for record in records:
-                    consumed.add(record.value)
+        """Sometimes stop in the middle of a page, whose other records must come again."""
+        batch_numbers = itertools.count()
+        is_stopped = True
+        while is_stopped:
+            consumer, is_stopped = consume(), False
+            with journey.outlasting(consume):
+                async for records in consumer.batches(2):
+                    for record in records:
+                        consumed.add(record.value)
+                    if next(batch_numbers) % STOP_EVERY == 0:
+                        consumer.stop()
+                        is_stopped = True
         raise journey.ended_early(consume)
 
     async def write_and_compare() -> None:
@@ -116,9 +127,9 @@ async def aggregate_records(journey: Journey) -> None:
     by_count = Call(stream.count_windows, topic, 5, count(), group=f"{topic}-n", silence=SESSION_S)
     await journey.begin()
 
-    async def aggregate(call: Call[Awaitable[object]]) -> None:
+    async def aggregate(call: Call[Any]) -> None:
         with journey.outlasting(call):
-            await call.within(SHORT_DEADLINE_S)()
+            await call.within(SHORT_DEADLINE_S)().run()
         raise journey.ended_early(call)
 
     async def find_miscount(call: Call[Any]) -> WrongResult | None:
@@ -157,6 +168,7 @@ async def read_archive(journey: Journey) -> None:
         [
             journey.keep_iterating(Call(stream.records, topic), lambda record: record.value, events),
             journey.keep_iterating(Call(stream.follow, topic, idle=STEP_S), lambda record: record.value, events),
+            journey.keep_asking(Call(stream.partitions, topic, None), list, [0]),
             journey.keep_asking(replay, list, events),
             journey.keep_asking(Call(stream.events, topic, "order"), lambda rows: [row.value for row in rows], events),
             journey.keep_asking(Call(stream.describe, topic), lambda rows: [row.end for row in rows], [len(events)]),

@@ -46,9 +46,7 @@ CONDITIONAL = blob_guarantee(
 )
 NOT_CHECKED = (
     "The scrub finds a damaged copy that nobody reads. `blob-repaired` reads each damaged copy.",
-    "An encrypted object survives faults.",
     "Expiration rules and event notifications take effect across a failover.",
-    "An interrupted transfer of a large file resumes.",
 )
 
 

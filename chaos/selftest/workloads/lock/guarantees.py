@@ -99,7 +99,6 @@ GUARANTEES = tuple(INVARIANTS_BY_GUARANTEE)
 GUARANTEE_OF = {invariant: guarantee for guarantee in GUARANTEES for invariant in INVARIANTS_BY_GUARANTEE[guarantee]}
 NOT_CHECKED = (
     "`tenfold lock run` ends its command when the lock is lost.",
-    "`run_once_every`, `observe` and `cancel_on_lost` behave as described. The locks beneath them are checked.",
     "A shard remembers a token for 7 days, and fences batches and deletes as it does puts.",
     "A deadlock of more than two waiters is detected.",
 )

@@ -66,10 +66,7 @@ MOVED_ONCE = queue_guarantee(
     "A message becomes a dead letter just before a failover, and is redriven after it.",
     bug="queues-lose-dead-letters",
 )
-NOT_CHECKED = (
-    "A message returns at the end of its `backoff`.",
-    "`consume` keeps a message hidden for as long as the program works on it.",
-)
+NOT_CHECKED = ("A message returns at the end of its `backoff`.",)
 
 
 async def _receive(trial: Trial, queue: str, visibility_s: float = ENDLESS_S) -> Message:

@@ -2,38 +2,22 @@
 
 import asyncio
 import inspect
-from contextlib import suppress
 
 import pytest
 
 from tenfold import LocalCluster
 from tenfold.chaos.selftest.sequences import dice
 from tenfold.chaos.selftest.sequences.catalog import load_tables
-from tenfold.chaos.selftest.sequences.replies import Incomparable
-from tenfold.chaos.selftest.sequences.table import Role, Side, reply_of
+from tenfold.chaos.selftest.sequences.table import Side
 from tenfold.chaos.selftest.sequences.tables.redis_commands import draw_command
-from tenfold.client.blob import Blob, SyncBlob
-from tenfold.client.cache import Cache, SyncCache
 from tenfold.client.cache.connection import Connection
 from tenfold.client.clusters import create_client
-from tenfold.client.kv import Kv
-from tenfold.client.lock import Lock
 from tenfold.client.lock.arguments import LockOptions
-from tenfold.client.queue import Queue, SyncQueue
-from tenfold.client.stream import Stream, SyncStream
 from tenfold.node.engines.cache.commands.table import PUBLIC
+from tests.chaos.selftest.sequences.operations import CLASSES, run_every_operation
 
 pytestmark = pytest.mark.long
 
-CLASSES = {
-    "kv": (Kv,),
-    "lock": (Lock,),
-    "queue": (Queue, SyncQueue),
-    "stream": (Stream, SyncStream),
-    "blob": (Blob, SyncBlob),
-    "cache": (Cache, SyncCache),
-}
-"""A service's API is what its class defines, and those inherited methods that the blocking client offers."""
 NO_SETTINGS = {"self", "deadline_s"}
 OLD_NAMES = {"once", "kept", "kept_bytes", "room"}
 SERVER_COMMANDS_THAT_WRITE = {"FLUSHDB", "FLUSHALL", "EXEC", "EVAL", "EVALSHA", "FUNCTION", "FCALL", "CACHE"}
@@ -69,19 +53,6 @@ def spy_on(method, used):
         return method(*arguments, **keywords)
 
     return spy
-
-
-async def run_every_operation(table, side, number):
-    draws = dice.Dice(f"{table.name}/{number}", side.conditions)
-    objects = table(side, number)
-    operations = table.operations()
-    roles = [Role.FILLS, Role.READS, Role.CHANGES, Role.DRAINS]
-    ordered = sorted(operations.values(), key=lambda entry: (roles.index(entry.role), -entry.weight))
-    for entry in [*map(operations.get, table.opening), *ordered, *ordered]:
-        with suppress(Incomparable):
-            await reply_of(getattr(objects, entry.name)(**draws.arguments(entry.arguments)))
-    await reply_of(objects.contents())
-    await objects.close()
 
 
 async def used_names(service, client, monkeypatch):

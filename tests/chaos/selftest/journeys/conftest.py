@@ -1,0 +1,7 @@
+"""The async tests of journeys run in virtual time."""
+
+from tests.client.virtual_time import VirtualLoop
+
+
+def pytest_asyncio_loop_factories(config, item):
+    return {"virtual": VirtualLoop}

@@ -1,0 +1,90 @@
+"""A bare `chaos run` calls every public method of the six services, unless there is a reason not to.
+
+This is measured: the journeys and the tables of operations of the bare run's services are executed in the simulator.
+A call counts only if they make it themselves, and not if it is a step of another method.
+"""
+
+import inspect
+import sys
+from functools import wraps
+
+import pytest
+
+from tenfold.chaos.run_command.presets import CLUSTER_PRESETS
+from tenfold.chaos.selftest.experiment.journeys import suits_journeys
+from tenfold.chaos.selftest.experiment.options import Options
+from tenfold.chaos.selftest.journeys.catalog import load_journeys
+from tenfold.chaos.selftest.sequences import dice
+from tenfold.chaos.selftest.sequences.catalog import load_tables, services_of
+from tenfold.chaos.selftest.sequences.table import Side
+from tenfold.client.blob.file_objects import Reader, Writer
+from tests.chaos.selftest.journeys.simulation import simulate
+from tests.chaos.selftest.sequences.operations import CLASSES, run_every_operation
+from tests.client.contract.table import EXCLUDED, LOW_LEVEL, RETURNED, SERVICES
+
+pytestmark = pytest.mark.long
+
+BARE_RUN = dict(next(preset for preset in CLUSTER_PRESETS if preset.name == "services").defaults)
+OWNERS = {name: classes[0] for name, classes in (CLASSES | RETURNED).items()} | {
+    "blob.Reader": Reader,
+    "blob.Writer": Writer,
+}
+CALLERS = ("tenfold.chaos.selftest.journeys.", "tenfold.chaos.selftest.sequences.")
+LOW_LEVEL_METHODS = {f"{owner}.{name}" for owner, names in EXCLUDED[LOW_LEVEL].items() for name in names.split()}
+NOT_CALLED = {
+    "It sends no request.": "blob.presign",
+    "It describes the nodes, so a fault may change its result.": "blob.locate cache.commands cache.stats",
+    "`lock.renew`, `run_once_every` or `hold` does this part of its work with it.": (
+        "lock.Held.renew lock.Held.renew_and_let_expire lock.Held.when_lost"
+    ),
+    "The object's `async with` block calls it.": "lock.LockSession.end lock.LockWatch.start lock.LockWatch.stop",
+    "It would delete the counts that are being checked.": "stream.Windowed.forget stream.CountWindowed.forget",
+    "Which records are late depends on the length of an outage.": "stream.Windowed.late",
+}
+"""The methods by reason. The low-level methods that the client's contract leaves out need no further one."""
+
+
+def public_methods(service):
+    """Yield the full name, the class and the name of each method of a service and of the objects that it returns."""
+    for label, owner in OWNERS.items():
+        methods = dict(inspect.getmembers(owner, inspect.isfunction))
+        for name, method in methods.items():
+            is_alias = method.__name__ != name and methods.get(method.__name__) is method
+            if label.partition(".")[0] == service and not name.startswith("_") and not is_alias:
+                yield f"{label}.{name}", owner, name
+
+
+def spy_on(method, full_name, called):
+    @wraps(method)
+    def spy(*arguments, **keywords):
+        if sys._getframe(1).f_globals["__name__"].startswith(CALLERS):
+            called.add(full_name)
+        return method(*arguments, **keywords)
+
+    return spy
+
+
+def test_the_bare_run_has_the_journeys_of_all_services():
+    assert set(services_of(BARE_RUN["load"].split(","))) == set(SERVICES)
+    assert suits_journeys(Options(nodes=BARE_RUN["nodes"]))
+
+
+@pytest.mark.parametrize("service", SERVICES)
+def test_every_public_method_is_called_or_excluded_with_a_reason(service, monkeypatch):
+    async def run_tables(journey):
+        side = Side(journey.client, is_twin=True, conditions=dice.Conditions(is_simulated=True))
+        for table in load_tables([service]):
+            await table.prepare(side)
+            await run_every_operation(table, side, 1)
+
+    called = set()
+    methods = [method for method in public_methods(service) if method[0] not in LOW_LEVEL_METHODS]
+    for full_name, owner, name in methods:
+        monkeypatch.setattr(owner, name, spy_on(getattr(owner, name), full_name, called))
+    row = simulate(service, *load_journeys(service), run_tables).row
+    assert row.result == "held", row.evidence
+    reasoned = {name for names in NOT_CALLED.values() for name in names.split() if name.startswith(service)}
+    missing = {full_name for full_name, _, _ in methods} - called
+    assert missing == reasoned, (
+        f"not called: {sorted(missing - reasoned)}; needlessly excluded: {sorted(reasoned - missing)}"
+    )

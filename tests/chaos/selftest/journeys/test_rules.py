@@ -1,0 +1,101 @@
+"""The rules that journeys apply to a call, each with an outcome that passes and the nearest one that does not."""
+
+import asyncio
+import io
+from contextlib import nullcontext
+from unittest.mock import AsyncMock, MagicMock
+
+import pytest
+
+from tenfold.chaos.selftest.history import Recorder, make_header, parse_history
+from tenfold.chaos.selftest.journeys.calls import Call, WrongResult
+from tenfold.chaos.selftest.journeys.findings import check_journeys
+from tenfold.chaos.selftest.journeys.journey import Course, Journey
+from tenfold.chaos.selftest.journeys.ledger import Ledger, Receipts
+from tenfold.chaos.selftest.journeys.runner import JourneyRunner
+from tenfold.cluster.errors import Code, TenfoldError
+
+
+class Stream:
+    async def follow(self, topic, *, error=None):
+        if error:
+            raise TenfoldError(error)
+
+
+FOLLOW = Call(Stream().follow, "clicks")
+
+
+def now_ns():
+    return int(asyncio.get_running_loop().time() * 1e9)
+
+
+def new_journey():
+    return Journey(Course(MagicMock(), now_ns, shards=1, has_clock_faults=False), MagicMock(), "journey", seed=1)
+
+
+def expecting(problem):
+    return pytest.raises(WrongResult, match=problem) if problem else nullcontext()
+
+
+@pytest.mark.parametrize(
+    ("error_of_second", "received", "problem"),
+    [
+        (None, "012", ""),
+        (None, "02", r"`client.stream.follow\('clicks'\)` skipped 1 acknowledged record: it gave b'a-2' when b'a-1'"),
+        (None, "011", "twice"),
+        (None, "07", "nobody had written"),
+        (Code.UNKNOWN_OUTCOME, "02", ""),
+        (Code.UNKNOWN_OUTCOME, "021", ""),
+        (Code.DEADLINE_PASSED, "02", ""),
+        (Code.DEADLINE_PASSED, "012", "definite error DEADLINE_PASSED"),
+    ],
+)
+async def test_a_consumer_gets_the_acknowledged_items_in_order(error_of_second, received, problem):
+    ledger = Ledger(new_journey(), "record")
+    for error in (None, error_of_second, None):
+        await ledger.write(Call(Stream().follow, "clicks", error=error), [ledger.new_item("a")])
+    receipts = Receipts(ledger, FOLLOW)
+    with expecting(problem):
+        for position in received:
+            receipts.add(f"a-{position}".encode())
+        await receipts.complete()
+
+
+@pytest.mark.parametrize(
+    ("error", "elapsed_s", "problem"),
+    [
+        (TenfoldError(Code.NOT_LEADER), 10, ""),
+        (TenfoldError(Code.NOT_LEADER), 1, "instead of retrying until its deadline"),
+        (TenfoldError(Code.CONDITION_FAILED), 10, "no outage explains"),
+        (KeyError("n1"), 10, "no outage explains"),
+    ],
+)
+async def test_a_call_may_only_report_an_outage_at_its_deadline(error, elapsed_s, problem):
+    journey = new_journey()
+    journey.now_ns = lambda: 0
+    with expecting(problem), journey.attempting(FOLLOW, retries_for_s=10):
+        journey.now_ns = lambda: elapsed_s * 10**9
+        raise error
+
+
+@pytest.mark.parametrize(("error", "result"), [(None, "violated"), (Code.DEADLINE_PASSED, "undecided")])
+async def test_a_call_that_hangs_is_a_violation_only_if_the_cluster_answers(error, result):
+    async def hang(journey):
+        await journey.begin()
+        with journey.attempting(FOLLOW):
+            await asyncio.Event().wait()
+
+    async def put(*_, **__):
+        await Stream().follow("", error=error)
+
+    client = AsyncMock()
+    client._router.shard_of = lambda key: 1
+    client.kv.put = put
+    file = io.BytesIO()
+    recorder = Recorder(file, make_header(1, {}, {}), now_ns, buffered=False)
+    runner = JourneyRunner(recorder, {"stream": [hang]}, lambda: client, shards=1, seed=1, has_clock_faults=False)
+    await runner.open()
+    runner.stop()
+    await runner.run()
+    await runner.read_back()
+    assert check_journeys(parse_history(file.getvalue().split(b"\n")), "stream").row.result == result

@@ -1,0 +1,36 @@
+"""The classes of the services, and a way to run all operations of a table."""
+
+from contextlib import suppress
+
+from tenfold.chaos.selftest.sequences import dice
+from tenfold.chaos.selftest.sequences.replies import Incomparable
+from tenfold.chaos.selftest.sequences.table import Role, reply_of
+from tenfold.client.blob import Blob, SyncBlob
+from tenfold.client.cache import Cache, SyncCache
+from tenfold.client.kv import Kv
+from tenfold.client.lock import Lock
+from tenfold.client.queue import Queue, SyncQueue
+from tenfold.client.stream import Stream, SyncStream
+
+CLASSES = {
+    "kv": (Kv,),
+    "lock": (Lock,),
+    "queue": (Queue, SyncQueue),
+    "stream": (Stream, SyncStream),
+    "blob": (Blob, SyncBlob),
+    "cache": (Cache, SyncCache),
+}
+"""A service's API is what its class defines, and those inherited methods that the blocking client offers."""
+
+
+async def run_every_operation(table, side, number):
+    draws = dice.Dice(f"{table.name}/{number}", side.conditions)
+    objects = table(side, number)
+    operations = table.operations()
+    roles = [Role.FILLS, Role.READS, Role.CHANGES, Role.DRAINS]
+    ordered = sorted(operations.values(), key=lambda entry: (roles.index(entry.role), -entry.weight))
+    for entry in [*map(operations.get, table.opening), *ordered, *ordered]:
+        with suppress(Incomparable):
+            await reply_of(getattr(objects, entry.name)(**draws.arguments(entry.arguments)))
+    await reply_of(objects.contents())
+    await objects.close()
