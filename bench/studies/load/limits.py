@@ -83,7 +83,8 @@ def _blame_share(setup: Setup, step: Step) -> Limit | None:
     exhausted = sum(share >= EXHAUSTED_SHARE * setup.node_cpu for share in use.processes.values())
     if not exhausted:
         return None
-    return Limit(
+    # Requests that trickle out of a starved generator make small batches, on which the nodes still use up their share.
+    return _blame_generators_host(step) or Limit(
         Resource.NODE_CPU,
         f"The limit was the nodes' CPU: {exhausted} of {setup.nodes} used up their {100 * setup.node_cpu:g}% of a "
         f"core. The kernel counted {max(use.processes.values()):.1%} for the busiest.",
@@ -110,7 +111,7 @@ def _blame_event_loop(setup: Setup, step: Step) -> Limit | None:
 
 
 def _blame_generators_host(step: Step) -> Limit | None:
-    """Of a remote cluster, it is not known whether its nodes wait for cores."""
+    """Go by the generators alone. Of a remote cluster, it is not known whether its nodes wait for cores."""
     share = max(loop.runnable for loop in step.utilization.generators)
     if share < BUSY_SHARE:
         return None

@@ -282,6 +282,9 @@ class Results:
             "leader_cpu_us": leader_us,
             "follower_cpu_us": follower_us,
             "requests_per_sync": curve.requests_per_sync,
+            "generator_waiting": fmean(
+                max(loop.waiting for loop in step.utilization.generators) for step in curve.peak_steps
+            ),
             "calls_per_entry": curve.calls_per_entry,
             "generator_cpu": fmean(step.utilization.to_document()["generator_cpu"] for step in curve.peak_steps),
         }

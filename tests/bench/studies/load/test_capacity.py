@@ -275,3 +275,9 @@ async def test_the_in_memory_cache_is_not_replicated_and_is_refused_on_a_running
     assert load.logged_share == 0
     with pytest.raises(InvalidArgument, match="--in-memory"):
         await workload.require_harmless()
+
+
+@pytest.mark.parametrize(("waiting", "limit"), [(0.7, "host-cpu"), (0.5, "node-cpu")])
+def test_exhausted_nodes_are_not_the_limit_if_the_generator_never_rests(waiting, limit):
+    (curve,) = report(small(12, 3, 300, generators=[LoopTime(0.2, waiting)]))["curves"]
+    assert curve["limit"] == limit
