@@ -45,6 +45,10 @@ class CommitTimer:
         self._timer: asyncio.TimerHandle | None = None
         self._has_expired = False
 
+    def recent_latencies_s(self, count: int) -> list[float]:
+        """Return how long each of the last `count` commits took, or nothing if there were fewer."""
+        return list(self._latencies_s)[-count:] if len(self._latencies_s) >= count else []
+
     def check(self, now: float) -> None:
         """Record the new commits, and report an overdue one to the core. Call this after it has got the replies."""
         uncommitted = self._uncommitted

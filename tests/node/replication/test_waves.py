@@ -7,6 +7,7 @@ import asyncio
 import random
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
+from functools import partial
 from itertools import count
 
 import pytest
@@ -16,7 +17,7 @@ from tenfold.cluster.errors import Code
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.ring.ring import shard_of
 from tenfold.node.replication import saturation
-from tenfold.node.replication.waves import HOLD_S_MAX
+from tenfold.node.replication.waves import COMPARISON_S, HOLD_S_MAX, RECENT_COMMITS
 from tests.node.cluster_world import FAST, ClusterWorld
 from tests.node.replication.write_counts import read_counts
 from tests.node.round_trips import set_round_trip
@@ -170,6 +171,19 @@ async def test_a_shard_that_cannot_commit_delays_the_others_once(monkeypatch):
             await world.advance_time(HOLD_S_MAX + 2 * LIMITS.tick_ms / 1000)
             assert await world.slowest(put_to_both) < 5
         await asyncio.gather(*stuck_puts)
+
+
+@pytest.mark.parametrize("delay_s", [HOLD_S_MAX / 4, HOLD_S_MAX])
+async def test_a_shard_that_commits_slowly_does_not_set_the_pace_of_the_others(monkeypatch, delay_s):
+    async with World(share=1) as world, world.crowd() as client:
+        slow = world.led[0]
+        with monkeypatch.context() as patch:
+            patch.setattr(slow, "receive", partial(world.loop.call_later, delay_s, slow.receive))
+            await world.advance_time(COMPARISON_S + RECENT_COMMITS * HOLD_S_MAX)
+            held_before = world.held_batches
+            assert await world.slowest(lambda: client.kv.put(world.keys[1], "x")) < 5
+            assert world.held_batches > held_before
+        await world.until(lambda: slow.proposals.queued and not slow.dirty, "the shard batches again")
 
 
 async def test_a_held_write_fails_definitely_when_its_leader_resigns():
