@@ -278,11 +278,11 @@ class LockTable:
             budget = self.end_lease(self.leases[lease_id], stamp, view, expired=True, budget=budget)
         while budget > 0 and (claim_key := self.wait_deadlines.due(now_ms)) is not None:
             claim = self.waiters[claim_key]
-            budget -= self._cost_of_change(claim.lock)
+            budget -= self._cost_of_change(claim.lock, stamp)
             self.remove(claim, stamp, view, LockEvent.TIMED_OUT)
         while budget > 0 and (name := self.delay_deadlines.due(now_ms)) is not None:
             lock = self.delayed_locks[name]
-            budget -= self._cost_of_change(lock)
+            budget -= self._cost_of_change(lock, stamp)
             self.end_delay(lock)
         for lock in self.lingering_locks.values():  # `settle` deletes those whose last token the log has reached.
             if lock.last_token <= stamp.index:
@@ -310,7 +310,7 @@ class LockTable:
         for position, (_, claim) in enumerate(sorted(lease.claims.items())):
             if position > 0 and budget <= 0:
                 return budget
-            budget -= self._cost_of_change(claim.lock)
+            budget -= self._cost_of_change(claim.lock, stamp)
             if expired:
                 self.remove(claim, stamp, view, LockEvent.LOST, EXPIRED_REASON)
             elif claim.token:
@@ -322,9 +322,13 @@ class LockTable:
         self.delete_lease(lease, view)
         return budget
 
-    def _cost_of_change(self, lock: Lock) -> int:
-        """Return the budget that ending a claim or a delay uses. The first change to a lock may wake every waiter."""
-        if lock in self.unsettled:
+    def _cost_of_change(self, lock: Lock, stamp: Stamp) -> int:
+        """Return the budget that ending a claim or a delay uses. The first change to a lock may wake every waiter.
+
+        A small pulse does not count the waiters of its first lock, which it must settle whatever its size. A long queue
+        would otherwise use up every such pulse after a single claim.
+        """
+        if lock in self.unsettled or (stamp.pulse_keys_max and not self.unsettled):
             return 1
         return 1 + len(lock.waiters)
 

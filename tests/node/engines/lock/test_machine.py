@@ -160,3 +160,17 @@ def test_the_search_for_a_deadlock_walks_a_queue_once():
     with counting(Claim, "has_live_lease") as visits:
         assert acquire(shard, 2000, "a").waiting
     assert visits.call_count < 4 * 60
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("expiry", [{"ttl_ms": 1000}, {"ttl_ms": 60_000, "wait_ms": 1000}])
+def test_a_small_pulse_makes_progress_on_a_lock_with_more_waiters_than_its_size(expiry):
+    size = 16
+    shard = ShardWorld(DEFAULT)
+    acquire(shard, 1, ttl_ms=60_000)
+    acquire(shard, 2, ttl_ms=60_000)  # Expired waiters at the head of the queue would all be dropped at once.
+    for lease in range(3, 3 * size):
+        acquire(shard, lease, **expiry)
+    shard.time_ms += 2000
+    shard.pulse(size)
+    assert size // 2 <= len(shard.lock_events()) <= size
