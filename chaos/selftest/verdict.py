@@ -116,10 +116,11 @@ def _blame_workloads(check: CheckResult) -> CheckResult:
     """Give the verdict `violation` to each workload in whose service a guarantee of the cluster was broken."""
     if not isinstance(check.result, CombinedResult):
         return check
+    services = {service for service, broken in check.blamed_services.items() if broken != _ROLLING_RULES}
     blamed = {
         name: msgspec.structs.replace(result, verdict=Verdict.VIOLATION)
         for name, result in check.result.loads.items()
-        if check.blamed_services.keys() & services_of([name])
+        if services.intersection(services_of([name]))
     }
     labels = {f"verdict for {shown_workload_name(name)}" for name in blamed}
     return replace(

@@ -82,6 +82,16 @@ def test_a_request_that_failed_in_a_rolling_restart_is_shown():
     assert re.search("kv +violation", screen) and "during the restart of n3: put('k', 'b') -> failed" in screen
 
 
+def test_a_request_that_failed_in_a_rolling_restart_leaves_the_verdict_of_its_workload_as_released():
+    history = history_of("0-1 put a 1 | 6-7 put b 2 | 8-9 get a 1 final", ["kv", "blob"])
+    history.header.options["faults"] = ["rolling"]
+    failed = history.operations[1]
+    failed.type, failed.error, failed.version = "fail", "UNAVAILABLE", None
+    check = check_history(history, Path())
+    assert (check.result.verdict, check.result.loads["kv"].verdict) == ("violation", "ok")
+    assert re.search("kv +violation", last_screen(check))
+
+
 def test_a_single_call_does_not_rule_out_later_faults():
     witness = Witness("it expired early", history_of(KEPT).operations[:1], guarantee="kv-expires")
     assert "Then came the kill of n1" in last_screen(check_of(KEPT).with_findings([witness], [], lost=0))
