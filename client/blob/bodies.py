@@ -15,7 +15,7 @@ import math
 from collections.abc import AsyncIterable, AsyncIterator, Collection, Iterable
 from functools import partial
 
-from tenfold.client.blob.chunk_download import ChunkDownload, SilentHolders
+from tenfold.client.blob.chunk_download import NOT_SERVING_CODES, ChunkDownload, SilentHolders
 from tenfold.client.blob.chunk_stores import ChunkStores, UploadProgress
 from tenfold.client.blob.chunk_upload import ChunkUpload, TooFewNodes
 from tenfold.client.blob.coding import ErasureCode, apply_cipher
@@ -86,6 +86,10 @@ class Bodies:
                     return await self.stores.for_node(node).unseal(request)
             except (ChannelBroken, TimeoutError) as error:
                 last_failure = f"{node}: {str(error) or 'no response within the deadline'}"
+            except TenfoldError as error:
+                if error.code not in NOT_SERVING_CODES:
+                    raise
+                last_failure = f"{node}: {error.message}"
         raise SilentHolders(Code.UNAVAILABLE, f"no node could provide the object's encryption key: {last_failure}")
 
     # -- writing -------------------------------------------------------------------------------------------------------

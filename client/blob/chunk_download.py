@@ -26,6 +26,8 @@ BLOCK_TIMEOUTS_S = (1.0, 30.0)
 All nodes are tried with the short timeout first. The long one then gives a chance to nodes that are only slow."""
 PATIENCE_FACTOR = 3
 """After a late block has won, the next ones may take this many times as long as it did."""
+NOT_SERVING_CODES = (Code.SHUTTING_DOWN, Code.OVERLOADED)
+"""Like silence, these refusals say nothing about a node's files and keys."""
 
 
 class SilentHolders(Unavailable):
@@ -86,6 +88,7 @@ class ChunkDownload:
         self._read_ended = asyncio.Event()
         self._patience_s = 0.0
         self._failure_by_node: dict[str, str] = {}
+        self._silent_nodes: set[str] = set()  # The period in which a node is avoided may end during the download.
 
     async def blocks(self) -> AsyncIterator[list[bytes]]:
         """Yield lists with the next block of each file that is being read, until the range or the files end.
@@ -131,7 +134,8 @@ class ChunkDownload:
         else:
             problem = f"no intact replica of {self._names[0]} is readable"
         holders = [node for name in self._names for node in self._stores.holders(name)]
-        kind = SilentHolders if any(map(self._stores.is_avoided, holders)) else Unavailable
+        may_return = any(node in self._silent_nodes or self._stores.is_avoided(node) for node in holders)
+        kind = SilentHolders if may_return else Unavailable
         raise kind(Code.UNAVAILABLE, f"{problem}: {', '.join(self._failure_by_node.values())}")
 
     async def _wait_for_block(self, source: Source, block_by_name: dict[str, bytes]) -> None:
@@ -192,6 +196,8 @@ class ChunkDownload:
         """Discard a failed stream, remember why it failed, and avoid its node if that did not respond."""
         self._streams.pop(source, None)
         self._failure_by_node[source.node] = f"{source.node} ({str(error) or type(error).__name__})"
+        if not isinstance(error, TenfoldError) or error.code in NOT_SERVING_CODES:
+            self._silent_nodes.add(source.node)
         if not isinstance(error, TenfoldError):  # a node that reports an error is still responsive
             self._stores.avoid(source.node)
 

@@ -28,7 +28,7 @@ from tenfold.client.core.context import ClientContext
 from tenfold.client.core.metadata_cache import MetadataCache
 from tenfold.client.txn import Transactions
 from tenfold.client.txn.service import StoreClient
-from tenfold.cluster.errors import TenfoldError, invalid
+from tenfold.cluster.errors import TenfoldError, Unavailable, invalid
 from tenfold.proto.gen.blob_pb2 import (
     BlobAbout,
     BlobAnswer,
@@ -301,8 +301,12 @@ class BlobOperations(StoreClient[BlobOp, BlobResult, BlobQuery, BlobAnswer]):
     async def _read_with_retries(
         self, record: BlobObject, start: int = 0, end: int | None = None
     ) -> AsyncIterator[bytes]:
-        """Yield what `read_blocks` does, and wait up to one deadline for each block whose nodes do not respond."""
+        """Yield what `read_blocks` does, and wait up to one deadline for each block whose nodes do not respond.
+
+        A read also starts again if the shard map has changed since it began, because the files may be on new nodes.
+        """
         context = self.context
+        epoch = self.bodies.stores.epoch
         blocks = self.read_blocks(record, start, end)
         while True:
             retries = context.retries(context.clock.monotonic() + context.request_s, writes=False)
@@ -313,8 +317,11 @@ class BlobOperations(StoreClient[BlobOp, BlobResult, BlobQuery, BlobAnswer]):
                         block = await anext(blocks)
                     except StopAsyncIteration:
                         return
-                    except SilentHolders as error:
+                    except Unavailable as error:
+                        if not isinstance(error, SilentHolders) and epoch == self.bodies.stores.epoch:
+                            raise
                         await retries.after(error)
+                        epoch = self.bodies.stores.epoch
                         blocks = self.read_blocks(record, start, end)
             start += len(block)
             yield block
