@@ -43,13 +43,13 @@ KNOWN_FINDING_SEEDS = {
     "chunks-are-not-synced": (39, 30),
     "commits-do-not-wait": (3,),
     "decisions-are-lost": (1,),
-    "fragments-pile-up": (18,),
+    "fragments-pile-up": (8,),
     "groups-take-old-epochs": (5,),
     "quorums-are-one-too-small": (15,),
     "reads-between-two-finishes": (8,),
     "removes-before-promoting": (2,),
     "streams-let-both-win": (2,),
-    "votes-for-an-older-log": (2,),
+    "votes-for-an-older-log": (3,),
 }
 """Seeds that are tried before the others, which only saves time."""
 
