@@ -147,14 +147,22 @@ class Journey:
             self.awaited.remove(violation)
 
     async def eventually(self, find_problem: Callable[[], Awaitable[WrongResult | None]]) -> None:
-        """Wait until there is no problem. The runner reports one that lasts although the cluster answers."""
-        if (first_problem := await find_problem()) is None:
-            return
-        problem: WrongResult | None = first_problem
-        with self._awaiting(lambda: problem or first_problem):
-            while problem is not None:
-                await asyncio.sleep(STEP_S)
-                problem = await find_problem()
+        """Wait until there is no problem. The runner reports one that stays the same although the cluster answers.
+
+        A problem that changes, such as a backlog that shrinks, gets new patience.
+        """
+
+        async def wait_for_change(known: WrongResult) -> WrongResult | None:
+            with self._awaiting(lambda: known):
+                while True:
+                    await asyncio.sleep(STEP_S)
+                    current = await find_problem()
+                    if current is None or current.args != known.args:
+                        return current
+
+        problem = await find_problem()
+        while problem is not None:
+            problem = await wait_for_change(problem)
 
     # -- rules ---------------------------------------------------------------------------------------------------------
 

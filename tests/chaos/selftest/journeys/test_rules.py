@@ -12,7 +12,7 @@ from tenfold.chaos.selftest.journeys.calls import Call, WrongResult
 from tenfold.chaos.selftest.journeys.findings import check_journeys
 from tenfold.chaos.selftest.journeys.journey import Course, Journey
 from tenfold.chaos.selftest.journeys.ledger import Ledger, Receipts
-from tenfold.chaos.selftest.journeys.runner import JourneyRunner
+from tenfold.chaos.selftest.journeys.runner import PATIENCE_ANSWERS, JourneyRunner
 from tenfold.cluster.errors import Code, TenfoldError
 
 
@@ -85,6 +85,28 @@ async def test_a_call_that_hangs_is_a_violation_only_if_the_cluster_answers(erro
         with journey.attempting(FOLLOW):
             await asyncio.Event().wait()
 
+    assert await result_after_healing(hang, error) == result
+
+
+@pytest.mark.parametrize(("last_backlog", "result"), [(0, "held"), (1, "violated")])
+async def test_a_slow_consumer_is_stuck_only_once_its_backlog_stops_shrinking(last_backlog, result):
+    backlogs = iter(range(PATIENCE_ANSWERS + 10, 0, -1))
+
+    async def find_backlog():
+        backlog = next(backlogs, last_backlog)
+        return WrongResult(FOLLOW, f"never gave {backlog} records", 0) if backlog else None
+
+    async def catch_up(journey):
+        await journey.begin()
+        await journey.eventually(find_backlog)
+        journey.checked[FOLLOW.name] += 1
+
+    assert await result_after_healing(catch_up) == result
+
+
+async def result_after_healing(program, error=None):
+    """Run a journey on a cluster that answers every write, or fails it with `error`."""
+
     async def put(*_, **__):
         await Stream().follow("", error=error)
 
@@ -93,9 +115,9 @@ async def test_a_call_that_hangs_is_a_violation_only_if_the_cluster_answers(erro
     client.kv.put = put
     file = io.BytesIO()
     recorder = Recorder(file, make_header(1, {}, {}), now_ns, buffered=False)
-    runner = JourneyRunner(recorder, {"stream": [hang]}, lambda: client, shards=1, seed=1, has_clock_faults=False)
+    runner = JourneyRunner(recorder, {"stream": [program]}, lambda: client, shards=1, seed=1, has_clock_faults=False)
     await runner.open()
     runner.stop()
     await runner.run()
     await runner.read_back()
-    assert check_journeys(parse_history(file.getvalue().split(b"\n")), "stream").row.result == result
+    return check_journeys(parse_history(file.getvalue().split(b"\n")), "stream").row.result
