@@ -7,6 +7,7 @@ begin at a chosen message. Unlike a network partition, it breaks the open calls 
 from __future__ import annotations
 
 import asyncio
+from bisect import bisect_left
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
 from typing import Any, TypeVar
@@ -35,6 +36,7 @@ class Link:
         """When each disconnection began."""
         self.after_failed_poll = after_failed_poll
         self._now_ns = now_ns
+        self._restorations_ns: list[int] = []
         self._messages_left: int | None = None
         self._waits: list[asyncio.Timeout] = []
         router = client._router
@@ -57,7 +59,13 @@ class Link:
                 wait.reschedule(asyncio.get_running_loop().time())
 
     def restore(self) -> None:
+        if self.is_cut:
+            self._restorations_ns.append(self._now_ns())
         self.is_cut = False
+
+    def cuts_since(self, time_ns: int) -> list[int]:
+        """Return the beginnings of the disconnections that had not ended before this time."""
+        return self.cuts_ns[bisect_left(self._restorations_ns, time_ns) :]
 
     def connect(self) -> int:
         """Count a request, and return the number of its connection. Raises ChannelBroken."""

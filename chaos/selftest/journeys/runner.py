@@ -89,7 +89,7 @@ class JourneyRunner(BaseWorkload):
             pass
         except WrongResult as wrong:
             self._violated_services.add(service)
-            cuts_ns = [cut_ns for cut_ns in journey.link.cuts_ns if cut_ns >= wrong.since_ns]
+            cuts_ns = journey.link.cuts_since(wrong.since_ns)
             record("fail", note=str(wrong), occurred_ns=wrong.since_ns, result=cuts_ns)
         except TenfoldError as error:
             record("info", note=f"the journey {program.__name__} could not prepare its data: {error.message}")

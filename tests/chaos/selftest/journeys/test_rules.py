@@ -12,6 +12,7 @@ from tenfold.chaos.selftest.journeys.calls import Call, WrongResult
 from tenfold.chaos.selftest.journeys.findings import check_journeys
 from tenfold.chaos.selftest.journeys.journey import Course, Journey
 from tenfold.chaos.selftest.journeys.ledger import Ledger, Receipts
+from tenfold.chaos.selftest.journeys.link import Link
 from tenfold.chaos.selftest.journeys.runner import PATIENCE_ANSWERS, JourneyRunner
 from tenfold.cluster.errors import Code, TenfoldError
 
@@ -121,3 +122,10 @@ async def result_after_healing(program, error=None):
     await runner.run()
     await runner.read_back()
     return check_journeys(parse_history(file.getvalue().split(b"\n")), "stream").row.result
+
+
+def test_a_violation_names_the_disconnection_in_which_its_call_began():
+    link = Link(MagicMock(), MagicMock(side_effect=[10, 20, 30]), AsyncMock())
+    for change in (link.cut, link.restore, link.restore, link.cut):
+        change()
+    assert [link.cuts_since(time_ns) for time_ns in (15, 25, 35)] == [[10, 30], [30], [30]]
