@@ -125,9 +125,9 @@ def _disagreement(event: Event) -> Witness:
 def _failed_recoveries(history: History) -> Iterator[Witness]:
     """Yield the violations of `RECOVERS`. A crash comes first, because it explains the others."""
     events = history.cluster_events
-    yield from (
-        Witness(event.note or "", guarantee=RECOVERS.name, seen_ns=event.time) for event in events if event.f == CRASHED
-    )
+    for event in events:
+        if event.f == CRASHED:  # The event's own time is the end of the run, when the logs are read.
+            yield Witness(event.note or "", guarantee=RECOVERS.name, seen_ns=event.occurred_ns or None)
     for event in events:
         if event.f == QUARANTINED and not _was_damaged(history, event):
             yield _witness(RECOVERS, event).with_prefix("no fault had damaged its log or state")

@@ -118,14 +118,11 @@ def _logged_ns(event: Event) -> int:
 
 
 def _witness(event: Event, raised: Raised) -> Witness:
-    seen_ns = _logged_ns(event)
-    return Witness(
-        f"{raised.describe(event.node or '', event.note)} (first seen at {shown_s(seen_ns):.2f} s)",
-        guarantee=NODES_CLEAN.name,
-        service=raised.service,
-        since_ns=seen_ns,
-        seen_ns=seen_ns,
-    )
+    seen_ns = event.occurred_ns or None
+    text = raised.describe(event.node or "", event.note)
+    if seen_ns is not None:
+        text += f" (first seen at {shown_s(seen_ns):.2f} s)"
+    return Witness(text, guarantee=NODES_CLEAN.name, service=raised.service, seen_ns=seen_ns)
 
 
 def _has_damaged_files(history: History, exception: Event) -> bool:

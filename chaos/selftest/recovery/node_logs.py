@@ -52,12 +52,12 @@ def _parse_log(log: bytes) -> Iterator[_LogLine]:
         yield line
 
 
-def find_crashes(log: bytes) -> Iterator[str]:
-    """Yield the error of each crash in a node's log, whether an exception or a fatal signal."""
-    yield from (str(line.error) for line in _parse_log(log) if line.event == NODE_CRASHED)
+def find_crashes(log: bytes) -> Iterator[tuple[str, datetime | None]]:
+    """Yield the error and the time of each crash in a node's log. A fatal signal is logged without a time."""
+    yield from ((str(line.error), line.timestamp) for line in _parse_log(log) if line.event == NODE_CRASHED)
     for stacks in log.split(FATAL_SIGNAL)[1:]:
         if NODE_FRAME.search(stacks):
-            yield stacks.partition(b"\n")[0].decode(errors="replace")
+            yield stacks.partition(b"\n")[0].decode(errors="replace"), None
 
 
 def _find_exceptions(log: bytes) -> Iterator[tuple[_LogLine, Raised]]:
@@ -107,9 +107,15 @@ class NodeLogs:
 
     def _record(self, node: str, log: bytes) -> None:
         record = self._recorder.record
-        for error in find_crashes(log):  # A restart by a fault may have hidden them.
-            record(CLUSTER, "fail", CRASHED, node=node, note=f"{node} crashed: {error}")
-        start_s = time.time() - self._recorder.now_ns() / 1e9
+        for error, timestamp in find_crashes(log):  # A restart by a fault may have hidden them.
+            at_ns = self._time_in_run_ns(timestamp)
+            record(CLUSTER, "fail", CRASHED, node=node, note=f"{node} crashed: {error}", occurred_ns=at_ns)
         for line, raised in _find_exceptions(log):
-            at_ns = max(0, round((line.timestamp.timestamp() - start_s) * 1e9)) if line.timestamp else 0
+            at_ns = self._time_in_run_ns(line.timestamp)
             record(CLUSTER, "info", EXCEPTION, node=node, value=raised.traceback, note=line.event, occurred_ns=at_ns)
+
+    def _time_in_run_ns(self, timestamp: datetime | None) -> int:
+        """Return 0 if the time is unknown."""
+        if timestamp is None:
+            return 0
+        return max(0, self._recorder.now_ns() - round((time.time() - timestamp.timestamp()) * 1e9))

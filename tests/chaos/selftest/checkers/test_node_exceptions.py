@@ -12,6 +12,7 @@ from tenfold.chaos.selftest.history import History, Recorder, make_header, read_
 from tenfold.chaos.selftest.recovery.node_logs import NodeLogs
 from tenfold.chaos.selftest.verdict import check_history, unmet_requirements
 from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.telemetry.events import NODE_CRASHED
 
 
 def plain(error, path="node/engines/blob/repair.py"):
@@ -63,6 +64,16 @@ def test_the_service_that_raised_gets_the_violation(tmp_path):
     (violation,) = check.violations
     assert violation.startswith('n1 logged an unexpected KeyError: 1 at node/engines/blob/repair.py:7, as "work f')
     assert [name for name, load in check.result.loads.items() if load.verdict == "violation"] == ["blob"]
+
+
+def test_a_crash_has_the_time_at_which_it_was_logged(tmp_path):
+    crash, exception = check_log(tmp_path, logged("KeyError: 1").replace("work failed", NODE_CRASHED)).witnesses()
+    assert crash.seen_ns == pytest.approx(exception.seen_ns)
+
+
+@pytest.mark.parametrize("text", [plain("KeyError"), 'Fatal Python error: Aborted\n"node/__main__.py", line 1 in f'])
+def test_a_finding_without_a_time_points_at_no_particular_fault(tmp_path, text):
+    assert [witness.seen_ns for witness in check_log(tmp_path, text).witnesses()] == [None]
 
 
 def test_the_last_of_a_chain_and_the_members_of_a_group_count():

@@ -32,4 +32,4 @@ TRACEBACK = '  File "/tenfold/node/__main__.py", line 171, in main\n'
     ids=["exception", "signal", "worker", "worker and node"],
 )
 def test_a_fatal_signal_is_a_crash_unless_it_hit_a_worker_process(log, crashes):
-    assert list(find_crashes(log.encode())) == crashes
+    assert [error for error, _ in find_crashes(log.encode())] == crashes
