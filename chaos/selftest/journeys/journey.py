@@ -182,9 +182,14 @@ class Journey:
         return self._awaiting(lambda: WrongResult(call, "still hangs, although the cluster has healed", since_ns))
 
     @contextmanager
-    def attempting(self, call: Call[object], retries_for_s: float = 0.0) -> Iterator[None]:
-        """Run a block that makes `call`. An outage's error ends the block silently, unless it comes far too early."""
-        since_ns = self.now_ns()
+    def attempting(
+        self, call: Call[object], retries_for_s: float = 0.0, opened_ns: int | None = None
+    ) -> Iterator[None]:
+        """Run a block that makes `call`. An outage's error ends the block silently, unless it comes far too early.
+
+        The time counts from `opened_ns` if the block continues an iterator, which may have sent its request ahead.
+        """
+        since_ns = self.now_ns() if opened_ns is None else opened_ns
         try:
             with self.returning(call):
                 yield

@@ -36,12 +36,14 @@ async def read_catalogue(journey: Journey) -> None:
 
     async def read_pages(scan: Scan) -> list[bytes]:
         """A page that fails is requested again, from the same scan or from its cursor."""
+        opened_ns = journey.now_ns()
         items = (await scan.page(PAGE_ITEMS)).items
         await journey.until_disruption()
         while scan.cursor is not None and len(items) <= KEYS:
-            with journey.attempting(scan_all, SHORT_DEADLINE_S):
+            with journey.attempting(scan_all, SHORT_DEADLINE_S, opened_ns):
                 items += (await scan.page(journey.rng.choice([3 * PAGE_ITEMS, KEYS, KEYS]))).items
             if scan.cursor is not None and journey.rng.random() < 1 / 2:
+                opened_ns = journey.now_ns()
                 scan = kv.scan(prefix=prefix, cursor=scan.cursor, deadline_s=journey.draw_deadline_s())
         return [item.key for item in items]
 

@@ -79,6 +79,14 @@ async def test_a_call_may_only_report_an_outage_at_its_deadline(error, elapsed_s
         raise error
 
 
+@pytest.mark.parametrize(("opened_s", "problem"), [(0, ""), (9, "after 1.00 s, instead of retrying")])
+async def test_a_prefetched_page_may_fail_at_once_if_its_iterator_had_time_to_retry(opened_s, problem):
+    journey = new_journey()
+    journey.now_ns = lambda: 10 * 10**9
+    with expecting(problem), journey.attempting(FOLLOW, retries_for_s=10, opened_ns=opened_s * 10**9):
+        raise TenfoldError(Code.NOT_LEADER)
+
+
 @pytest.mark.parametrize(("error", "result"), [(None, "violated"), (Code.DEADLINE_PASSED, "undecided")])
 async def test_a_call_that_hangs_is_a_violation_only_if_the_cluster_answers(error, result):
     async def hang(journey):
