@@ -10,7 +10,7 @@ often it is resent. session.py has the sessions.
 A sub-request is retried until its deadline if its attempt has timed out, or if cluster/errors.py lists its error as
 retriable, as it does NOT_LEADER and UNAVAILABLE (retry.py). The queue's `Breaker` times the retry: usually at once if
 the reply has named the leader, and otherwise after a backoff. An attempt does not time out while a large request or
-reply still moves (cluster/wire/multiplexer.py), and renewals of leases do not wait for it (renewals.py).
+reply still moves (cluster/wire/channel.py), and renewals of leases do not wait for it (renewals.py).
 
 gRPC's cost is per call, not per operation. So a request waits only while a call to its node is in flight, never for a
 timer, and everything queued in one iteration of the event loop is sent together.

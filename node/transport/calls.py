@@ -1,4 +1,4 @@
-"""The server side of multiplexed calls (see `cluster/wire/multiplexer.py` for the client side).
+"""The server side of multiplexed calls (see `cluster/wire/channel.py` for the client side).
 
 A client can send many unary calls over one long-lived stream, which *carries* them. Each request and each reply is a
 `CallFrame`, and the frame's `number` matches a reply to its request. The calls that arrive on one stream are served
@@ -19,7 +19,7 @@ from tenfold.cluster.eager import start_task
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ports import ChannelBroken
 from tenfold.cluster.security.identity import Identity
-from tenfold.cluster.wire.multiplexer import FRAME_BYTES
+from tenfold.cluster.wire.channel import FRAME_BYTES
 from tenfold.cluster.wire.pieces import PIECE_BYTES, RECEIPT_INTERVAL_S, PartialBody, split_frame
 from tenfold.cluster.wire.services import Method
 from tenfold.cluster.wire.status import MESSAGE_CHARACTERS_MAX, encode_details

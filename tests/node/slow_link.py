@@ -6,7 +6,7 @@ from collections import Counter
 from types import SimpleNamespace
 
 from tenfold.cluster.limits import DEFAULT
-from tenfold.cluster.wire.multiplexer import CallMultiplexer
+from tenfold.cluster.wire.channel import CallMultiplexer
 from tenfold.cluster.wire.services import METHODS
 from tenfold.node.transport import calls
 

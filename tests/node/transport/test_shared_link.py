@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from tenfold.cluster.limits import DEFAULT
-from tenfold.cluster.wire import multiplexer
+from tenfold.cluster.wire import channel
 from tenfold.cluster.wire.services import METHODS
 from tenfold.node.transport import calls
 from tenfold.proto.gen.node_pb2 import CallReply, CallRequest, SubReply
@@ -60,7 +60,7 @@ async def open_link():
     method, node_end = METHODS["Node", "Call"], StreamEnd(requests, replies)
     node = calls.CallMultiplexer(method, answer, node_end, bytes_max=DEFAULT.message_bytes_max, calls_max=100)
     tasks = {asyncio.create_task(node.run(lambda: False))}
-    client = multiplexer.CallMultiplexer(StreamEnd(replies, requests), method, tasks, DEFAULT.message_bytes_max)
+    client = channel.CallMultiplexer(StreamEnd(replies, requests), method, tasks, DEFAULT.message_bytes_max)
     try:
         await call(request_bytes=LARGE)
         await call(reply_bytes=LARGE)
