@@ -78,6 +78,7 @@ OLD_OPTIONS = {
     "--once": "queue send jobs body {} id",
     "--kept": "stream create topic {} 1h",
     "--kept-bytes": "stream change topic {} 100",
+    "--data-shards": "sim run {} 3",
     "--looks": "queue top {} 2",
 }
 
