@@ -122,7 +122,7 @@ Rate = Annotated[
     int | None,
     typer.Option(
         help="Share this many operations per second among the workloads. Those with their own processes or large "
-        "objects keep their own pace. Five or more workloads leave 60% of it to their generated sequences. "
+        "objects keep their own pace. Five or more workloads leave up to 72 of them to their generated sequences. "
         "Default: 800, in `all` 60 for each workload, and 200 steps for a workload file.",
         min=1,
     ),

@@ -42,11 +42,11 @@ from tenfold.chaos.selftest.experiment.options import Options
 from tenfold.chaos.selftest.experiment.phases import STEP_TIMEOUT_S, run_final_checks, run_under_load
 from tenfold.chaos.selftest.experiment.sequences import (
     BACKGROUND_PROBE_PAUSE_S,
-    WORKLOADS_RATE_SHARE,
     create_sequences,
     create_twin,
     favours_sequences,
     record_absence,
+    workload_rate_beside_sequences,
 )
 from tenfold.chaos.selftest.history import (
     INTERRUPTED,
@@ -277,7 +277,7 @@ class _Experiment:
             cluster=self._cluster,
             small_limits=options.small_limits,
         )
-        rate_per_s = options.workload_rate_per_s * (WORKLOADS_RATE_SHARE if self._favours_sequences else 1.0)
+        rate_per_s = workload_rate_beside_sequences(options) if self._favours_sequences else options.workload_rate_per_s
         return WorkloadContext(recorder, slots, options.shards, options.seed, rate_per_s, processes)
 
     async def _open_workload(

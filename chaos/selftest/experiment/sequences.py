@@ -27,14 +27,21 @@ RATE_SHARE_MIN = 0.5
 LANES_PER_SERVICE = 16
 TURNS_PER_SERVICE = 4
 STEPS_PER_SERVICE = 1000
-WORKLOADS_RATE_SHARE = 0.4
+WORKLOADS_RATE_SHARE_MIN = 0.4
+STEPS_PER_S = 72.0
 BACKGROUND_PROBE_PAUSE_S = 8.0
-"""In a run that favours sequences, the repetitive load yields to them by these two."""
+"""In a run that favours sequences, the repetitive load yields to them by these three."""
 
 
 def favours_sequences(options: Options) -> bool:
     """Return whether the sequences get most of the host. Many workloads would leave each service only a few steps."""
     return options.has_many_workloads and options.duration_s >= FULL_DURATION_S
+
+
+def workload_rate_beside_sequences(options: Options) -> float:
+    """Return the operations per second of each workload, after the steps of the sequences are counted in `--rate`."""
+    rate_per_s = options.workload_rate_per_s
+    return max(WORKLOADS_RATE_SHARE_MIN * rate_per_s, rate_per_s - STEPS_PER_S / len(options.workloads))
 
 
 def _obstacle(options: Options) -> str:
