@@ -9,6 +9,7 @@ import pytest
 from tenfold.chaos.base import running_cluster
 from tenfold.chaos.cli import app
 from tenfold.chaos.selftest import experiment
+from tenfold.chaos.selftest.experiment.sequences import workload_rate_beside_sequences
 from tenfold.chaos.selftest.history import PROBE, Recorder, make_header
 from tenfold.chaos.selftest.workloads.registry import load_spec
 from tenfold.client.cli.output import run_app
@@ -84,6 +85,12 @@ def test_a_bare_run_covers_the_core_services_without_optional_libraries(run):
 def test_only_the_default_rate_is_lowered_for_many_workloads(run, option, each_per_s):
     run(f"--workload kv,lock,queue,stream,blob {option}")
     assert run.options.workload_rate_per_s == each_per_s
+
+
+@pytest.mark.parametrize(("rate", "each_per_s"), [(120, 8), (672, 100)])
+def test_sequences_take_only_their_own_steps_out_of_the_rate(run, rate, each_per_s):
+    run(f"services --rate {rate}")
+    assert workload_rate_beside_sequences(run.options) == each_per_s
 
 
 @pytest.mark.parametrize("line", ["", "lock", "--faults pause"])
