@@ -7,6 +7,7 @@ import subprocess
 import sys
 from contextlib import closing
 from importlib.util import find_spec
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -15,6 +16,7 @@ from tenfold.chaos.base.run_directory import RUNS, create_run_directory
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.nemesis.blob_redundancy import count_tolerated_losses, layouts_by_chunk
 from tenfold.chaos.selftest.experiment import Options, keep_logs, run_on
+from tenfold.chaos.selftest.recovery import node_logs
 from tests.node.protocols.zookeeper.frames import FrameClient, create
 from tests.process.cache_callers import using_cache
 from tests.process.command import LIMIT_S, REPOSITORY, run_failing, run_json, run_text, wait_until
@@ -27,6 +29,8 @@ pytestmark = pytest.mark.alone
 GRAPH = " graph" if find_spec("graphqlite") else ""  # the Cypher engine of 0.3.0
 RELEASES = [version for version in COMMITS if version != "0.1.0"]
 COUNTERS = REPOSITORY / "tests/process/hosts/counters.py"
+TRACEBACK = 'Traceback (most recent call last):\n  File "web.py", line 7, in close\nKeyError: 1\n'
+UPGRADE_MARK = b'{"event": "the test upgrades this node"}\n'
 
 
 @pytest.fixture
@@ -45,6 +49,34 @@ def old_cluster(checkout, tmp_path):
         yield directory
     finally:
         run_text(directory, "down")
+
+
+def judge_exceptions_only_after_upgrade(cluster, monkeypatch):
+    """Keep the exceptions of a release out of `nodes-clean`. Its crashes still count.
+
+    A release cannot be fixed, and 0.9.0 sometimes logs a traceback of aiohttp when it stops.
+    """
+    start, find_exceptions = cluster.launcher.start, node_logs._find_exceptions
+
+    async def mark_and_start(nodes):
+        for node in nodes:
+            with cluster.layout.log_path(node).open("ab") as log:
+                log.write(UPGRADE_MARK)
+        return await start(nodes)
+
+    monkeypatch.setattr(cluster.launcher, "start", mark_and_start)
+    # A log without the mark is judged as a whole.
+    monkeypatch.setattr(node_logs, "_find_exceptions", lambda log: find_exceptions(log.split(UPGRADE_MARK, 1)[-1]))
+
+
+@pytest.mark.parametrize(("later", "count"), [("", 0), (TRACEBACK, 1)], ids=["old node", "new node too"])
+async def test_an_exception_counts_only_after_the_upgrade(tmp_path, monkeypatch, later, count):
+    log = tmp_path / "node.log"
+    log.write_text(TRACEBACK)
+    cluster = Mock(launcher=AsyncMock(), layout=Mock(log_path=lambda _: log))
+    judge_exceptions_only_after_upgrade(cluster, monkeypatch)
+    await cluster.launcher.start(["n1"])
+    assert len(list(node_logs._find_exceptions(log.read_bytes() + later.encode()))) == count
 
 
 def extended(*values, **options):
@@ -96,11 +128,12 @@ def extended(*values, **options):
         extended("0.2.0", "kv lock queue stream blob items bank", id="0.2.0-native"),
     ],
 )
-def test_a_rolling_upgrade_under_load_keeps_every_guarantee(old_cluster, version, workloads, tmp_path):
+def test_a_rolling_upgrade_under_load_keeps_every_guarantee(old_cluster, version, workloads, tmp_path, monkeypatch):
     # Only a test that passes deletes its history, reports and logs. In `tmp_path`, later runs of pytest would.
     evidence = create_run_directory(REPOSITORY / RUNS / f"upgrade-from-{version}", name="")
     print(f"the history is in {evidence}")
     cluster = LocalCluster.at(old_cluster)
+    judge_exceptions_only_after_upgrade(cluster, monkeypatch)
     options = Options(nodes=3, shards=3, seed=1, rounds=1, faults=("rolling",), workloads=tuple(workloads.split()))
 
     def runs_the_release():
@@ -125,8 +158,9 @@ def test_a_rolling_upgrade_under_load_keeps_every_guarantee(old_cluster, version
     assert outcome.recovery_error == ""
     assert runs_the_release() == [False] * 3
     assert verdicts == dict.fromkeys(verdicts, Verdict.OK), [*outcome.check.violations, *outcome.check.undecided]
+    held = {row.name for row in outcome.check.guarantees if row.result == "held"}
+    assert "nodes-clean" in held, outcome.check.violations
     if "lock" in options.workloads:
-        held = {row.name for row in outcome.check.guarantees if row.result == "held"}
         assert held >= {"lock-expires", "lock-never-early", "lock-fenced"}
     shutil.rmtree(evidence)
 
