@@ -1,6 +1,6 @@
 """Finds out afresh on which nodes the files are that the shards reference.
 
-An *inventory* runs in the process of the command that needs it. It reads a page of references from a shard, asks every
+An *inventory* runs in the process of the command that needs it. It reads some references from a shard, asks every
 member which of those files it has, and passes the batch on. Its memory and the work of each request are thus bounded.
 A node that fails to answer is *silent*: it counts as having no files, and is not asked again.
 """
@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
-from itertools import islice
 from typing import NamedTuple
 
 from tenfold.cluster.blobs.redundancy import (
@@ -166,8 +165,13 @@ class Inventory:
 
 
 async def _batches(pages: Pages) -> AsyncIterator[list[NeededChunk]]:
-    """Yield the chunks of the references in batches."""
+    """Yield the chunks of the references in batches. These span pages, since each bucket and upload has its own."""
+    batch: list[NeededChunk] = []
     async for page in pages:
-        chunks = needed_chunks(page)
-        while batch := list(islice(chunks, CHUNKS_PER_BATCH)):
-            yield batch
+        for chunk in needed_chunks(page):
+            batch.append(chunk)
+            if len(batch) == CHUNKS_PER_BATCH:
+                yield batch
+                batch = []
+    if batch:
+        yield batch

@@ -29,6 +29,7 @@ TIMEOUT_S = 15.0
 ATTEMPT_TIMEOUT_S = 4.0
 RETRY_PAUSE_S = 0.5
 ENTRIES_PER_PAGE = 500
+BUCKETS_PER_CALL = 50
 OBJECTS_PER_CALL = 50
 OBJECT_BYTES_PER_CALL = 5 << 30
 """The record of an object lists its parts, so one call asks for fewer objects if they are huge."""
@@ -70,10 +71,11 @@ class ShardReader:
 
     async def references(self) -> AsyncIterator[list[Reference]]:
         """Yield the references of the pass in pages. Objects that are too small to have files are left out."""
-        for bucket in self._buckets:
+        async for bucket in self._buckets_with_uploads():
             async for name in self._uploads(bucket):
                 async for reference in self._parts(name):
                     yield [reference]
+        for bucket in self._buckets:
             async for page in self._versions(bucket):
                 yield page
 
@@ -100,6 +102,15 @@ class ShardReader:
             query.after = page.last_body
             bodies.update(page.renamed)
         return bodies
+
+    async def _buckets_with_uploads(self) -> AsyncIterator[str]:
+        """Most buckets have none, so one call asks about many."""
+        for start in range(0, len(self._buckets), BUCKETS_PER_CALL):
+            buckets = self._buckets[start : start + BUCKETS_PER_CALL]
+            pages = await self._query([BlobQuery(kind=BlobQuery.UPLOADS, bucket=bucket, count=1) for bucket in buckets])
+            for bucket, page in zip(buckets, pages, strict=True):
+                if page.uploads or page.more:
+                    yield bucket
 
     async def _uploads(self, bucket: str) -> AsyncIterator[ObjectName]:
         query = BlobQuery(kind=BlobQuery.UPLOADS, bucket=bucket, count=ENTRIES_PER_PAGE)

@@ -275,3 +275,31 @@ async def test_a_working_replica_waits_for_a_suspect_node_of_its_zone(stored):
         await world.crash("n6")
         with refused(Code.UNAVAILABLE, "2 replicas are left to move: n6 does not respond"):
             await world.operator.drain("n3")
+
+
+@pytest.mark.long
+async def test_a_small_bucket_costs_an_inventory_two_round_trips(stored, monkeypatch):
+    monkeypatch.setattr(inventory, "CHUNKS_PER_BATCH", 100)
+    round_trips = Counter()
+
+    def count_calls(owner, name):
+        method = getattr(owner, name)
+
+        def counted(*arguments, **options):
+            round_trips[name] += 1
+            return method(*arguments, **options)
+
+        monkeypatch.setattr(owner, name, counted)
+
+    async with stored("4+1", count=0) as (world, client):
+        buckets = 20
+        for number in range(buckets):
+            await client.blob.create(f"small-{number}", coding="4+1")
+            await client.blob.put(f"small-{number}", "key", CONTENT)
+        dead, _ = world.spares()
+        await world.crash(dead)
+        await world.operator.drain(dead)
+        count_calls(shard_reader.ShardReader, "_query")
+        count_calls(inventory.Inventory, "_locate")
+        assert len((await report_of(world.operator.remove, dead)).weakened) == buckets
+        assert round_trips.total() < 3 * buckets
