@@ -59,3 +59,5 @@ class Step(NamedTuple):
     """Whether a random schedule always chooses a leader for it."""
     needs_idle_shards: bool = False
     """Whether the step first holds the clients back, and random schedules aim it at the metadata shard's leader."""
+    summary_noun: str = ""
+    """For a step that the summary counts, although the checkers do not count it as a fault."""

@@ -96,6 +96,8 @@ STALLED_INLINE = StalledDisk.plain_step()._replace(
     effects=Effect.BLOCKS_WRITES | Effect.FREEZES,
 )
 
+WIPED_NOTE = "its disk is deleted"
+
 
 class DiskLosses(FaultRounds):
     """Kills a node that has data, deletes it, restarts it empty, and waits until its replicas are rebuilt."""
@@ -120,7 +122,7 @@ class DiskLosses(FaultRounds):
         node = self._random.choice([node for node in self._cluster.nodes if node in holders])
         self._keep_log(node)
         async with self._restoring_files(node):
-            await self._steps.run("kill", node, self._cluster.destroy(node), note="its disk is deleted")
+            await self._steps.run("kill", node, self._cluster.destroy(node), note=WIPED_NOTE)
             await self._steps.run("restart", node, self._cluster.restart(node))
             await self._steps.run("refill", node, wait_until_converged(self._cluster, STEP_TIMEOUT_S))
 

@@ -21,6 +21,7 @@ REPAIRED_VOTERS_MIN = 3
 POLL_S = 0.25
 REPLICAS_ADDED = 2
 KILL_DELAY_S_MAX = 2.0
+DESTROYED_NOTE = "permanently"
 REPAIR_STEP = "repair"
 """The wait until other nodes have replaced a destroyed one."""
 
@@ -29,10 +30,12 @@ class MembershipChanges(FaultRounds):
     """Adds two nodes and rebalances. Then destroys one node, waits for the repair, drains another, and removes both."""
 
     steps = (
-        Step("add", "New nodes joined the cluster.", Effect.MOVES_REPLICAS),
-        Step("rebalance", "Replicas were spread evenly over the nodes.", Effect.MOVES_REPLICAS),
-        Step("drain", "The node's replicas moved to other nodes.", Effect.MOVES_REPLICAS),
-        Step("remove", "The node was removed from the cluster.", Effect.STOPS_CLEANLY),
+        Step("add", "New nodes joined the cluster.", Effect.MOVES_REPLICAS, summary_noun="cluster expansion"),
+        Step(
+            "rebalance", "Replicas were spread evenly over the nodes.", Effect.MOVES_REPLICAS, summary_noun="rebalance"
+        ),
+        Step("drain", "The node's replicas moved to other nodes.", Effect.MOVES_REPLICAS, summary_noun="drain"),
+        Step("remove", "The node was removed from the cluster.", Effect.STOPS_CLEANLY, summary_noun="node removal"),
     )
     evidence = "drain"
     first_sign = "rebalance"
@@ -48,7 +51,7 @@ class MembershipChanges(FaultRounds):
         dead, leaving = shuffled_nodes[:2]
         self._keep_log(dead)
         async with self._restoring_files(dead):
-            await steps.run("kill", dead, cluster.destroy(dead), note="permanently")
+            await steps.run("kill", dead, cluster.destroy(dead), note=DESTROYED_NOTE)
             await steps.run(REPAIR_STEP, dead, self._wait_for_repair(dead, replication_factor), within_s=STEP_TIMEOUT_S)
             await steps.run("remove", dead, cluster.remove(dead), within_s=STEP_TIMEOUT_S)
         await steps.run("drain", leaving, self._disturbed(cluster.drain(leaving)), within_s=STEP_TIMEOUT_S)
@@ -85,7 +88,14 @@ class Members(Fault):
 class ReplicationChanges(FaultRounds):
     """Raises the replication factor by up to two and lowers it again. A node is killed during each change."""
 
-    steps = (Step("replicas", "The replication factor changed to this number.", Effect.MOVES_REPLICAS),)
+    steps = (
+        Step(
+            "replicas",
+            "The replication factor changed to this number.",
+            Effect.MOVES_REPLICAS,
+            summary_noun="replication change",
+        ),
+    )
     evidence = first_sign = "replicas"
 
     async def run_round(self) -> None:

@@ -24,7 +24,7 @@ FILL_BUFFERS_AND_WAIT = "select pg_logical_emit_message(true, 'chaos', repeat('-
 class LaggingStandbyRounds(FaultRounds):
     """Kills the Postgres primary while a standby lags by seconds, and restarts it. Use it with `postgres`."""
 
-    steps = (Step("lag", "A Postgres standby fell behind the primary.", Effect.DELAYS),)
+    steps = (Step("lag", "A Postgres standby fell behind the primary.", Effect.DELAYS, summary_noun="lagging standby"),)
     evidence = "lag"
 
     async def run_round(self) -> None:

@@ -8,11 +8,14 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from types import MappingProxyType
 
 from tenfold.chaos.base.report.clock import shown_s
 from tenfold.chaos.base.report.markup import Html, format_count, section
 from tenfold.chaos.base.report.page import Lane, LaneChart, LegendEntry, Page, Span
 from tenfold.chaos.nemesis.effects import Effect
+from tenfold.chaos.nemesis.faults.disk import WIPED_NOTE, Wipe
+from tenfold.chaos.nemesis.faults.membership import DESTROYED_NOTE
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
 
 LISTED_FAULTS_MAX = 12
@@ -21,6 +24,8 @@ DRAWN_FAULTS_MAX = 1000
 BAR_SHARE_MIN = 0.006
 """The bar of an instant fault gets this share of the axis, so that it is visible."""
 CATCHING_UP = LegendEntry("catching up", "muted", dashed=True)
+NOUNS_BY_NOTE = MappingProxyType({WIPED_NOTE: Wipe.noun, DESTROYED_NOTE: "destroyed node"})
+"""A history records these faults as kills with a note."""
 
 
 def of_nodes(faults: Iterable[FaultPeriod]) -> list[FaultPeriod]:
@@ -30,7 +35,8 @@ def of_nodes(faults: Iterable[FaultPeriod]) -> list[FaultPeriod]:
 
 def count_faults(faults: Sequence[FaultPeriod]) -> str:
     """Return a text such as `3 kills, 1 pause`."""
-    counts = Counter(fault.step.noun for fault in faults if fault.step.noun)
+    nouns = (NOUNS_BY_NOTE.get(fault.note) or fault.step.noun or fault.step.summary_noun for fault in faults)
+    counts = Counter(filter(None, nouns))
     return ", ".join(format_count(count, noun) for noun, count in counts.items())
 
 

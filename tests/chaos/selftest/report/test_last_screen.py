@@ -10,7 +10,7 @@ from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
 from tenfold.chaos.selftest.checkers.result import Witness
 from tenfold.chaos.selftest.report.experiment_page import write_experiment_report
-from tenfold.chaos.selftest.report.node_faults import describe_preceding_faults
+from tenfold.chaos.selftest.report.node_faults import count_faults, describe_preceding_faults
 from tenfold.chaos.selftest.report.summary import format_summary
 from tenfold.chaos.selftest.verdict import check_history
 from tests.chaos.base.report.reports import ReportReader, register_history, step
@@ -144,3 +144,10 @@ def test_the_page_opens_with_the_summary_the_faults_of_nodes_and_folded_guarante
     assert lanes == {"n1": ["kill"], "n2": ["blob file corruption"], "n3": []}
     assert "holder" not in str(report.data)
     assert '<details open=""><summary>kv: ' in report.source and "<details><summary>cluster: " in report.source
+
+
+def test_the_count_of_faults_names_lost_disks_and_changes_of_the_members():
+    steps = [("kill", ""), ("kill", "its disk is deleted"), ("refill", ""), ("add", ""), ("kill", "permanently")]
+    steps += [("remove", ""), ("drain", ""), ("remove", ""), ("kill-holder", "")]
+    counted = count_faults([FaultPeriod(kind, "n1", note, 0, SECOND) for kind, note in steps])
+    assert counted == "1 kill, 1 wiped disk, 1 cluster expansion, 1 destroyed node, 2 node removals, 1 drain"
