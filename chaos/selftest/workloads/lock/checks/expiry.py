@@ -10,7 +10,13 @@ from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from tenfold.chaos.selftest.checkers.leaders import ShardOutages, lag_intervals
+from tenfold.chaos.selftest.checkers.leaders import (
+    ShardOutages,
+    clip_intervals,
+    covered_ms,
+    lag_intervals,
+    leaderless_intervals,
+)
 from tenfold.chaos.selftest.history import NEVER_NS, History, LockFacts
 from tenfold.chaos.selftest.workloads.lock.checks.evidence import Evidence
 from tenfold.chaos.selftest.workloads.lock.checks.killed_holders import FREED_WITHIN_MS
@@ -30,6 +36,14 @@ class Expiry(NamedTuple):
     @property
     def due_ns(self) -> int:
         return self.renewed_ns + self.hold.request.ttl_ms * 1_000_000
+
+
+class ExpiryDelay(NamedTuple):
+    """The time from the end of an exclusive hold's TTL until its expiry was first seen."""
+
+    delay_ms: float
+    leaderless_ms: float
+    """How long since the last renewal its shard was not seen to have a leader. A lease does not age without one."""
 
 
 def _first_proof_ns(evidence: Evidence, shard: int, log_index: int) -> int:
@@ -74,13 +88,15 @@ def find_expiries(evidence: Evidence) -> list[Expiry]:
     ]
 
 
-def expiry_delays_ms(evidence: Evidence, expiries: Sequence[Expiry]) -> Iterator[float]:
+def measure_delays(evidence: Evidence, history: History, expiries: Sequence[Expiry]) -> Iterator[ExpiryDelay]:
     """Yield how long after its TTL each exclusive hold was over, if the feed and its last renewal are known."""
+    leaderless = leaderless_intervals(history)
     for hold, _, ended_ns in expiries:
         is_in_feed = hold.is_exclusive and any(end.is_end_in_feed for end in hold.upper_bounds)
         renewal = evidence.decisive_renewal(hold, ended_ns)
         if is_in_feed and renewal is not None and not hold.request.lacks_renewals:
-            yield (ended_ns - renewal.expires_ns) / 1e6
+            outages = clip_intervals(leaderless[hold.shard], renewal.call.invoked_ns, ended_ns)
+            yield ExpiryDelay((ended_ns - renewal.expires_ns) / 1e6, covered_ms(outages))
 
 
 def check_not_early(evidence: Evidence, expiries: Sequence[Expiry]) -> None:

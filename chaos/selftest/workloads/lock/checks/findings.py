@@ -11,11 +11,12 @@ from tenfold.chaos.selftest.workloads.lock.checks.census_safety import check_cen
 from tenfold.chaos.selftest.workloads.lock.checks.evidence import Evidence
 from tenfold.chaos.selftest.workloads.lock.checks.expiry import (
     Expiry,
+    ExpiryDelay,
     check_handovers,
     check_not_early,
     check_promptness,
-    expiry_delays_ms,
     find_expiries,
+    measure_delays,
 )
 from tenfold.chaos.selftest.workloads.lock.checks.holder_checks import check_holders
 from tenfold.chaos.selftest.workloads.lock.checks.killed_holders import OrphanedLock, check_killed_holders
@@ -35,11 +36,15 @@ class Findings(NamedTuple):
     """The number of writes that were accepted with the token of a former holder."""
     waiters_checked: int
     """The number of requests that are known to have waited in a lock's queue."""
-    expiry_delays_ms: list[float]
-    """For each exclusive hold that expired, the time from the end of its TTL until that was first seen."""
+    expiry_delays: list[ExpiryDelay]
+    """In ascending order."""
     orphaned_locks: list[OrphanedLock]
     """The locks that holders had when their processes were killed."""
     expiries: list[Expiry]
+
+    @property
+    def expiry_delays_ms(self) -> list[float]:
+        return [delay.delay_ms for delay in self.expiry_delays]
 
     @property
     def violations(self) -> list[Violation]:
@@ -77,5 +82,5 @@ def check_invariants(history: History) -> Findings:
             check_not_early(evidence, expiries)
         if options.get("strict_timing"):
             check_promptness(evidence, history, expiries, drift_ratio)
-    delays_ms = sorted(expiry_delays_ms(evidence, expiries))
-    return Findings(evidence, stale_writes, waiters_checked, delays_ms, orphans, expiries)
+    delays = sorted(measure_delays(evidence, history, expiries))
+    return Findings(evidence, stale_writes, waiters_checked, delays, orphans, expiries)

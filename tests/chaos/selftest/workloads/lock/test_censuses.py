@@ -3,6 +3,7 @@
 import pytest
 
 from tenfold.chaos.selftest.workloads.lock.checks.census_liveness import unfinished_shards
+from tenfold.chaos.selftest.workloads.lock.guarantees import EXPIRES, count_occasions
 from tests.chaos.selftest.workloads.lock.script import Script
 
 HELD = "100 take A 5; 200 census A/5/900;"
@@ -80,3 +81,16 @@ def test_expiry_is_undecided_until_a_final_census_is_empty(ending, shards):
 def test_a_violation_is_dated_by_the_census_that_showed_it():
     (violation,) = play(HELD + "300 force 300; 900 census A/5/200").check().violations
     assert violation.seen_ns >= 900_000_000 > violation.operations[-1].done_ns
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "reason"),
+    [
+        ("2100 leads n2 5 n1 650; heard n2", "", "; the slowest one's shard had no leader for up to 1450 ms"),
+        ("", "4100 leads n2 5 n1 3000; heard n2", ""),
+    ],
+    ids=["during the lease", "afterwards"],
+)
+def test_a_slow_expiry_names_only_its_own_time_without_a_leader(before, after, reason):
+    findings = play(f"leads n1 4; heard n1; {HELD} {before}; 2600 free 1000; {after}").check()
+    assert count_occasions(findings)[EXPIRES][1].endswith(f"at most 1500 ms after the TTL{reason}")
