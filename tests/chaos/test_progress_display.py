@@ -9,7 +9,7 @@ import pytest
 
 from tenfold.chaos.run_command.progress_display import CLEAR_LINE, ProgressDisplay
 from tenfold.chaos.selftest.experiment import Options
-from tenfold.chaos.selftest.experiment.forecast import HEALING, fault_phases, starting_phase
+from tenfold.chaos.selftest.experiment.forecast import fault_phases, healing_phase, reading_phase, starting_phase
 from tenfold.chaos.selftest.progress import Notice, Phase
 
 LINES_BY_TIME = {0: Phase("injecting faults: kill, pause", 30, 10), 1: Notice("seed 1"), 5: "5 puts", 20: "9 puts"}
@@ -48,6 +48,7 @@ def test_a_terminal_gets_a_bar_that_fits_its_width_and_disappears(monkeypatch):
 @pytest.mark.parametrize("faults", [(), ("kill",), ("power",), ("cut", "power", "damage")])
 def test_the_forecast_covers_the_duration_and_counts_down(faults):
     options = Options(faults=faults, duration_s=600)
-    phases = [starting_phase(options), *fault_phases(options), HEALING]
+    reading = reading_phase(options)
+    phases = [starting_phase(options), *fault_phases(options), healing_phase(reading), reading]
     assert 600 < phases[0].remaining_s < 700
     assert all(phase.later_s == pytest.approx(following.remaining_s) for phase, following in pairwise(phases))

@@ -12,13 +12,14 @@ from tenfold.chaos.selftest.progress import Phase
 from tenfold.cluster.renamed import standard_fault_name
 
 START_S = 8.0
+HEALING_S = 4.0
 FAULT_S = 8.0
 """One fault or round, with the recovery from it."""
 SLOWDOWN_WITH_MANY_WORKLOADS = 2.5
 
 CHECKING = Phase("checking the history", 4.0)
-READING_BACK = Phase("reading the data back", 6.0, CHECKING.remaining_s)
-HEALING = Phase("healing the cluster", 4.0, READING_BACK.remaining_s)
+READING_BACK = Phase("reading the data back", 7.0, CHECKING.remaining_s)
+"""In a run with few workloads."""
 
 
 def _slowdown(options: Options) -> float:
@@ -29,6 +30,14 @@ def starting_phase(options: Options) -> Phase:
     return Phase(
         "preparing the cluster and the clients", START_S * _slowdown(options), fault_phases(options)[0].remaining_s
     )
+
+
+def reading_phase(options: Options) -> Phase:
+    return Phase(str(READING_BACK), READING_BACK.expected_s * _slowdown(options), READING_BACK.later_s)
+
+
+def healing_phase(reading: Phase) -> Phase:
+    return Phase("healing the cluster", HEALING_S, reading.remaining_s)
 
 
 def fault_phases(options: Options) -> list[Phase]:
@@ -44,7 +53,8 @@ def fault_phases(options: Options) -> list[Phase]:
         if rounds := fault_named(name).rounds:
             expected_s = options.rounds * fault_s or rounds.weight * options.share_s + fault_s
             parts.append((f"injecting faults: {standard_fault_name(name)}", expected_s))
+    healing = healing_phase(reading_phase(options))
     return [
-        Phase(text, expected_s, HEALING.remaining_s + sum(later_s for _, later_s in parts[position:]))
+        Phase(text, expected_s, healing.remaining_s + sum(later_s for _, later_s in parts[position:]))
         for position, (text, expected_s) in enumerate(parts, 1)
     ]

@@ -11,11 +11,11 @@ from tenfold.chaos.base.convergence import RecoveryError, ShardsLost, wait_until
 from tenfold.chaos.nemesis.runner import Nemesis
 from tenfold.chaos.selftest.checkers.losses import record_destroyed_shards
 from tenfold.chaos.selftest.checkers.result import Progress
-from tenfold.chaos.selftest.experiment.forecast import HEALING, READING_BACK
+from tenfold.chaos.selftest.experiment.forecast import READING_BACK, healing_phase
 from tenfold.chaos.selftest.history import (
     Recorder,
 )
-from tenfold.chaos.selftest.progress import Notice
+from tenfold.chaos.selftest.progress import Notice, Phase
 from tenfold.chaos.selftest.waiting import PROGRESS_INTERVAL_S, wait_with_progress
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, run_together, start_task
 from tenfold.chaos.selftest.workloads.generic.interface import FinalCheck, WorkloadContext
@@ -42,6 +42,7 @@ async def run_under_load(
     nemesis: Nemesis,
     faults: Coroutine[Any, Any, None],
     progress: Progress,
+    reading: Phase = READING_BACK,
 ) -> None:
     """Run the workloads until `faults` returns. Then heal the cluster, wait for it to converge, and read back.
 
@@ -52,12 +53,12 @@ async def run_under_load(
     cancellation. If a workload fails, the faults are stopped and its error is raised.
     """
     try:
-        await _run_until_faults_end(workloads, nemesis, faults, progress)
+        await _run_until_faults_end(workloads, nemesis, faults, progress, healing_phase(reading))
         progress("all nodes are running; waiting for the replicas to catch up")
         await wait_with_progress("the replicas", wait_until_converged(cluster, HEAL_TIMEOUT_S), None, progress)
     except RecoveryError as error:
         progress(Notice(f"{error}; reading back what can still be read"))
-        progress(READING_BACK)
+        progress(reading)
         timeout_s = UNHEALED_READ_BACK_TIMEOUT_S
         if isinstance(error, ShardsLost):
             record_destroyed_shards(recorder, error.shards)
@@ -65,13 +66,17 @@ async def run_under_load(
         await run_together(_try_to_read_back(workload, timeout_s, progress) for workload in workloads)
         raise
     recorder.record_fault("ok", "healed")
-    progress(READING_BACK)
+    progress(reading)
     for workload in workloads:
         await _read_back(workload, READ_BACK_TIMEOUT_S, progress)
 
 
 async def _run_until_faults_end(
-    workloads: Sequence[BaseWorkload], nemesis: Nemesis, faults: Coroutine[Any, Any, None], progress: Progress
+    workloads: Sequence[BaseWorkload],
+    nemesis: Nemesis,
+    faults: Coroutine[Any, Any, None],
+    progress: Progress,
+    healing: Phase,
 ) -> None:
     """Run the workloads until `faults` returns or either fails. Then undo the faults and stop the workloads."""
     workload_task = start_task(run_together(workload.run() for workload in workloads), "loads")
@@ -80,7 +85,7 @@ async def _run_until_faults_end(
     workload_task.add_done_callback(lambda _: fault_task.cancel())  # workloads end early only if they fail
     try:
         await fault_task
-        progress(HEALING)
+        progress(healing)
     except asyncio.CancelledError:
         this_task = asyncio.current_task()
         if not workload_task.done() or workload_task.cancelled() or (this_task and this_task.cancelling()):

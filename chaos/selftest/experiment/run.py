@@ -36,7 +36,7 @@ from tenfold.chaos.selftest.experiment.artifacts import (
     write_options,
 )
 from tenfold.chaos.selftest.experiment.faults import FaultPhase
-from tenfold.chaos.selftest.experiment.forecast import starting_phase
+from tenfold.chaos.selftest.experiment.forecast import reading_phase, starting_phase
 from tenfold.chaos.selftest.experiment.journeys import create_journeys, suits_journeys
 from tenfold.chaos.selftest.experiment.options import Options
 from tenfold.chaos.selftest.experiment.phases import STEP_TIMEOUT_S, run_final_checks, run_under_load
@@ -360,7 +360,8 @@ class _Experiment:
                     await observers.enter_async_context(observe(context))
                 async with self._monitor.observing(self._progress, compares_under_load=compares_under_load):
                     faults = self._observe_faults(nemesis, recorder, workloads)
-                    await run_under_load(self._cluster, workloads, recorder, nemesis, faults, self._progress)
+                    reading = reading_phase(self._options)
+                    await run_under_load(self._cluster, workloads, recorder, nemesis, faults, self._progress, reading)
             checks = [check for spec in specs for check in spec.final_checks]
             await run_final_checks(checks, context, self._open_workloads, self._progress)
         except RecoveryError as error:  # recorded, because the verdict comes from the history alone
