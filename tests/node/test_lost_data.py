@@ -153,6 +153,13 @@ async def roll_back_without_witness(world):
     put_back()
 
 
+async def write_second_history(world, writes):
+    await world.start_all("n2", "n3")
+    for _ in range(writes):
+        await world.put(b"later", b"value")
+    await world.start_all("n1")
+
+
 async def test_the_intact_node_wins_if_it_starts_before_the_election(world):
     await roll_back_without_witness(world)
     await world.start_all("n2", "n3", "n1")
@@ -164,13 +171,27 @@ async def test_the_intact_node_wins_if_it_starts_before_the_election(world):
 @pytest.mark.long
 @pytest.mark.parametrize("later_writes", [1, 100])
 async def test_a_loss_that_no_witness_could_prevent_is_reported_and_fails_no_node(world, reasons, later_writes):
-    await roll_back_without_witness(world)
-    await world.start_all("n2", "n3")
-    for _ in range(later_writes):
-        await world.put(b"later", b"value")
-    await world.start_all("n1")
+    """The copy knows the term of the lost writes, so the second history has a later one."""
+    await world.put(b"key-0", b"older")
+    await world.kill("n3")
+    put_back = await world.copy_folder("n2")
+    await world.fill(5)
+    await world.kill("n1", "n2")
+    put_back()
+    await write_second_history(world, later_writes)
     await world.wait_until_healthy()
     assert "acknowledged writes are lost" in reasons()[0]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("later_writes", [1, 100])
+async def test_a_forgotten_election_fails_no_node(world, later_writes):
+    """Both histories can have the same term, and Raft then cannot tell them apart (see docs/guides/damage.md)."""
+    await roll_back_without_witness(world)
+    await write_second_history(world, later_writes)
+    await world.advance_time(2)
+    await world.put(b"last", b"value")
+    assert not any(node.stopped.done() for node in world.nodes.values())
 
 
 async def test_an_older_copy_of_one_incarnation_file_costs_no_replica(world, reasons):
