@@ -29,6 +29,8 @@ OWNERS = {name: classes[0] for name, classes in (CLASSES | RETURNED).items()} | 
     "blob.Reader": Reader,
     "blob.Writer": Writer,
 }
+SEQUENCES = {"queue": 3}
+"""One sequence may receive no message, and then has none to extend or release. The bare run has at least sixteen."""
 CALLERS = ("tenfold.chaos.selftest.journeys.", "tenfold.chaos.selftest.sequences.")
 LOW_LEVEL_METHODS = {f"{owner}.{name}" for owner, names in EXCLUDED[LOW_LEVEL].items() for name in names.split()}
 NOT_CALLED = {
@@ -75,7 +77,8 @@ def test_every_public_method_is_called_or_excluded_with_a_reason(service, monkey
         side = Side(journey.client, is_twin=True, conditions=dice.Conditions(is_simulated=True))
         for table in load_tables([service]):
             await table.prepare(side)
-            await run_every_operation(table, side, 1)
+            for number in range(1, 1 + SEQUENCES.get(service, 1)):
+                await run_every_operation(table, side, number)
 
     called = set()
     methods = [method for method in public_methods(service) if method[0] not in LOW_LEVEL_METHODS]
