@@ -1,6 +1,7 @@
 """Turns the results of journeys into the results of guarantees.
 
-Each journey ends with one event of the process `PROBE`. Its `f` is the guarantee, and its `key` names the journey.
+Each journey begins with an `invoke` event of the process `PROBE`, whose `f` is the guarantee and whose `key` names the
+journey. Unless the run is cut short, the journey ends with one of these:
 
 ok     every call kept its promise; `result` is a `Tally`
 fail   a violation, which `note` describes; all was right at `occurred_ns`, and `result` lists the disconnections since
@@ -57,10 +58,15 @@ def check_journeys(history: History, service: str) -> Findings:
     tallies = [_result_of(event, Tally) for event in events if event.type == "ok"]
     checked = sum((Counter(tally.checked) for tally in tallies), Counter[str]())
     evidence = (
-        f"{format_count(checked.total(), 'result')} of {format_count(len(checked), 'method')} were right, "
+        f"{format_count(len(checked), 'method')} gave {format_count(checked.total(), 'correct result')}, "
         f"and {format_count(sum(tally.failed_calls for tally in tallies), 'call')} reported an outage"
     )
-    return Findings(guarantee.assess(checked.total(), evidence, violations, undecided), violations, undecided)
+    # Whatever has cut the run short decides the verdict, so these affect only the row.
+    begun = Counter(event.key for event in events if event.type == "invoke")
+    ended = Counter(event.key for event in events if event.type != "invoke")
+    unfinished = [f"the run ended before the program {name} had checked its results" for name in begun - ended]
+    row = guarantee.assess(checked.total(), evidence, violations, undecided + unfinished)
+    return Findings(row, violations, undecided)
 
 
 def _witness(failure: Event) -> Witness:

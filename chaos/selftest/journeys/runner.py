@@ -81,7 +81,7 @@ class JourneyRunner(BaseWorkload):
 
     async def _run_journey(self, service: str, program: Program, journey: Journey) -> None:
         record = partial(self.recorder.record_probe, f=LONG_CALLS[service].full_name(""), key=program.__name__)
-
+        record("invoke")
         try:
             await journey.client.start()
             await run_beside(program(journey), self._supervise(service, journey))

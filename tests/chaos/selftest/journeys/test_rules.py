@@ -94,7 +94,7 @@ async def test_a_call_that_hangs_is_a_violation_only_if_the_cluster_answers(erro
         with journey.attempting(FOLLOW):
             await asyncio.Event().wait()
 
-    assert await result_after_healing(hang, error) == result
+    assert await result_of(hang, error=error) == result
 
 
 @pytest.mark.parametrize(("last_backlog", "result"), [(0, "held"), (1, "violated")])
@@ -110,11 +110,24 @@ async def test_a_slow_consumer_is_stuck_only_once_its_backlog_stops_shrinking(la
         await journey.eventually(find_backlog)
         journey.checked[FOLLOW.name] += 1
 
-    assert await result_after_healing(catch_up) == result
+    assert await result_of(catch_up) == result
 
 
-async def result_after_healing(program, error=None):
-    """Run a journey on a cluster that answers every write, or fails it with `error`."""
+@pytest.mark.parametrize(("is_healed", "result"), [(True, "held"), (False, "undecided")])
+async def test_a_run_that_is_cut_short_does_not_hold_on_its_finished_journeys(is_healed, result):
+    async def end_early(journey):
+        journey.checked[FOLLOW.name] += 1
+
+    async def last_until_healed(journey):
+        await journey.begin()
+        for _ in journey.rounds():
+            await journey.pause()
+
+    assert await result_of(end_early, last_until_healed, is_healed=is_healed) == result
+
+
+async def result_of(*programs, error=None, is_healed=True):
+    """Run journeys on a cluster that answers every write, or fails it with `error`."""
 
     async def put(*_, **__):
         await Stream().follow("", error=error)
@@ -124,11 +137,13 @@ async def result_after_healing(program, error=None):
     client.kv.put = put
     file = io.BytesIO()
     recorder = Recorder(file, make_header(1, {}, {}), now_ns, buffered=False)
-    runner = JourneyRunner(recorder, {"stream": [program]}, lambda: client, shards=1, seed=1, has_clock_faults=False)
+    runner = JourneyRunner(recorder, {"stream": programs}, lambda: client, shards=1, seed=1, has_clock_faults=False)
     await runner.open()
     runner.stop()
     await runner.run()
-    await runner.read_back()
+    if is_healed:
+        await runner.read_back()
+    await runner.close()
     return check_journeys(parse_history(file.getvalue().split(b"\n")), "stream").row.result
 
 
