@@ -52,6 +52,10 @@ class Excuses:
             deadline_ns += max(0, lag.end_ns - max(lag.start_ns, start_ns))
         return min(deadline_ns, start_ns + duration_ns + self._lag_allowed_ns)
 
+    def has_fault(self, first_ns: int, last_ns: int) -> bool:
+        """Return whether any fault affected a node or a worker process within the interval."""
+        return bool(self._during(first_ns, last_ns))
+
     def has_node_fault(self, effects: Effect, first_ns: int, last_ns: int, node: str | None = None) -> bool:
         """Return whether a fault with any of these effects hit `node`, by default any node, within the interval."""
         return any(

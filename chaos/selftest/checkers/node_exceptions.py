@@ -1,7 +1,9 @@
 """The guarantee `nodes-clean`: no node logs an unexpected exception.
 
-An exception is expected if a fault raises it by design, or if it is how a node learns that a peer, a client or a shard
-does not answer. Errors of storage are also expected on a node whose files a fault has damaged. Any other is a bug.
+An injected error is always expected, and so is an error of storage on a node whose files a fault has damaged. During a
+fault and shortly after it, a node may also log *silence*, such as a timeout or a broken connection, and a *refusal*,
+which is any other of Tenfold's own errors. Apart from all faults, a refusal is a bug. Silence then leaves the guarantee
+undecided, because a busy host or a departing client causes it too. Any other exception is a bug at any time.
 
 The guarantee rests on these events of the process `CLUSTER`:
 
@@ -19,6 +21,7 @@ from tenfold.chaos.base.report.clock import shown_s
 from tenfold.chaos.base.report.markup import format_count, shorten
 from tenfold.chaos.nemesis.catalog import has_effect, step_named
 from tenfold.chaos.nemesis.effects import Effect
+from tenfold.chaos.selftest.checkers.excuses import SECOND_NS, Excuses
 from tenfold.chaos.selftest.checkers.guarantees import SERVICE_BY_WORKLOAD, Assessment, Guarantee
 from tenfold.chaos.selftest.checkers.result import Witness
 from tenfold.chaos.selftest.history import Event, History
@@ -28,21 +31,25 @@ LOG_READ = "log-read"
 
 NODES_CLEAN = Guarantee(
     "nodes-clean",
-    "No node logs an unexpected exception. An injected error, a timeout and a broken connection are expected.",
+    "No node logs an unexpected exception. An injected error is expected, and during a fault so is a failed request.",
     "The log of a node is read from the start of the run to its end.",
     advice="use a cluster on this host, whose logs can be read",
     bug="background-work-raises",
     is_in_all=False,
 )
 
-EXPECTED_TYPES = re.compile(
-    r"tenfold\.cluster\.errors\.\w+|(.*\.)?"
-    r"(DiskFull|Dropped|ChannelBroken|LeadershipLost|TimeoutError|CancelledError|KeyboardInterrupt"
-    r"|\w*Connection(Reset|Refused|Aborted)?Error|BrokenPipeError|IncompleteReadError|ExecuteBatchError)"
+INJECTED_TYPES = re.compile(r"(.*\.)?(DiskFull|Dropped|KeyboardInterrupt)")
+SILENCE_TYPES = re.compile(
+    r"(.*\.)?(ChannelBroken|LeadershipLost|TimeoutError|CancelledError"
+    r"|\w*Connection(Reset|Refused|Aborted)?Error|BrokenPipeError|IncompleteReadError|ExecuteBatchError"
+    r"|TenfoldError|Overloaded|Unreachable|DeadlinePassed|UnknownOutcome|DeadlineExceeded|Unavailable)"
 )
-"""Tenfold's own errors are answers. If one reports a bug, the node that met the bug has logged that."""
+"""A plain TenfoldError is among them, because a traceback does not show whether its code is that of an election."""
+REFUSAL_TYPES = re.compile(r"tenfold\.cluster\.errors\.\w+")
 DAMAGE_TYPES = re.compile(r"(.*\.)?(StorageFailed|\w*Damaged\w*|FileNotFoundError|CorruptError)")
 MESSAGE_CHARACTERS_MAX = 120
+FAULT_GRACE_NS = 10 * SECOND_NS
+"""A request that a fault has hit may fail only at its deadline."""
 
 _GROUP_MARGIN = re.compile(r"^ +\| ?", re.MULTILINE)
 _TRACEBACK = re.compile(
@@ -59,18 +66,28 @@ class Raised(NamedTuple):
     traceback: str
     type: str
     summary: str
-    place: str
+    location: str
     """The innermost line of Tenfold's code, or ""."""
     service: str
     """The core service whose code is innermost on the stack, or ""."""
 
-    def is_expected(self, *, has_damaged_files: bool) -> bool:
-        return bool(EXPECTED_TYPES.fullmatch(self.type) or (has_damaged_files and DAMAGE_TYPES.fullmatch(self.type)))
+    @property
+    def is_silence(self) -> bool:
+        return bool(SILENCE_TYPES.fullmatch(self.type))
+
+    @property
+    def is_failed_request(self) -> bool:
+        return self.is_silence or bool(REFUSAL_TYPES.fullmatch(self.type))
+
+    def is_expected(self, *, is_during_fault: bool, has_damaged_files: bool) -> bool:
+        if self.is_failed_request:
+            return is_during_fault
+        return bool(INJECTED_TYPES.fullmatch(self.type) or (has_damaged_files and DAMAGE_TYPES.fullmatch(self.type)))
 
     def describe(self, node: str, log_message: str | None) -> str:
-        place = f" at {self.place}" if self.place else ""
+        location = f" at {self.location}" if self.location else ""
         context = f', as "{log_message}"' if log_message else ""
-        return f"{node} logged an unexpected {self.summary}{place}{context}"
+        return f"{node} logged an unexpected {self.summary}{location}{context}"
 
 
 def parse_tracebacks(text: str) -> Iterator[Raised]:
@@ -85,7 +102,7 @@ def parse_tracebacks(text: str) -> Iterator[Raised]:
             match[0],
             match["type"],
             summary=shorten(match["type"] + match["message"], MESSAGE_CHARACTERS_MAX),
-            place=":".join(frames[0]) if frames else "",
+            location=":".join(frames[0]) if frames else "",
             service=next(filter(None, map(SERVICE_BY_WORKLOAD.get, packages)), ""),
         )
 
@@ -97,14 +114,26 @@ def check_exceptions(history: History) -> tuple[list[Assessment], list[Witness]]
         is_required = NODES_CLEAN.name in history.header.options.get("require", ())
         unobserved = NODES_CLEAN._replace(advice="the history has no observations of the nodes' logs")
         return [unobserved.assess(0, "")] if is_required else [], []
+    excuses = Excuses(history, FAULT_GRACE_NS).with_all_lag
     witnesses: dict[tuple[str, str], Witness] = {}
+    undecided: dict[tuple[str, str], str] = {}
     for event in sorted(events, key=_logged_ns):
+        # An exception without a time can have been logged at any moment of the run.
+        is_during_fault = excuses.has_fault(event.occurred_ns or 0, event.occurred_ns or event.time)
         for raised in parse_tracebacks(event.value or ""):
-            if not raised.is_expected(has_damaged_files=_has_damaged_files(history, event)):
-                witnesses.setdefault((raised.type, raised.place), _witness(event, raised))
+            if raised.is_expected(
+                is_during_fault=is_during_fault, has_damaged_files=_has_damaged_files(history, event)
+            ):
+                continue
+            witness = _witness(event, raised)
+            if raised.is_silence:
+                question = f"{witness.text}; no fault was active, but a busy host can cause this too"
+                undecided.setdefault((raised.type, raised.location), question)
+            else:
+                witnesses.setdefault((raised.type, raised.location), witness)
     violations = list(witnesses.values())
     nodes = sum((event.f, event.type) == (LOG_READ, "ok") for event in events)
-    return [assess_logs(nodes, violations)], violations
+    return [assess_logs(nodes, violations, list(undecided.values()))], violations
 
 
 def assess_logs(nodes: int, violations: Sequence[Witness], undecided: Sequence[str] = ()) -> Assessment:

@@ -61,12 +61,16 @@ def find_crashes(log: bytes) -> Iterator[tuple[str, datetime | None]]:
 
 
 def _find_exceptions(log: bytes) -> Iterator[tuple[_LogLine, Raised]]:
-    """Yield the first exception of each type from each line of code."""
-    seen: set[tuple[str, str]] = set()
+    """Yield the first exception of each type from each line of code.
+
+    A failed request is yielded once in every second, because a fault may explain the first but not a later one.
+    """
+    seen: set[tuple[str, str, int]] = set()
     for line in _parse_log(log):
         for raised in parse_tracebacks(line.exception):
-            if (raised.type, raised.place) not in seen:
-                seen.add((raised.type, raised.place))
+            second = int(line.timestamp.timestamp()) if line.timestamp and raised.is_failed_request else 0
+            if (raised.type, raised.location, second) not in seen:
+                seen.add((raised.type, raised.location, second))
                 yield line, raised
 
 

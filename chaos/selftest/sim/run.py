@@ -281,9 +281,10 @@ class Run:
         if host is None or host.process is not PROCESS.get():  # A killed process only unwinds its tasks.
             return
         for raised in parse_tracebacks(stack_trace):
-            if not raised.is_expected(has_damaged_files=host.damaged_incarnation is not None):
+            # The simulator does not record when its own kinds of fault end, so any time counts as that of a fault.
+            if not raised.is_expected(is_during_fault=True, has_damaged_files=host.damaged_incarnation is not None):
                 text = f"{raised.describe(node, event)} (first seen at {self.loop.now:.2f} s)"
-                self._exceptions.setdefault((raised.type, raised.place), Failure(FailureKind.NODE_EXCEPTION, text))
+                self._exceptions.setdefault((raised.type, raised.location), Failure(FailureKind.NODE_EXCEPTION, text))
 
     def _until_next_check_s(self) -> float:
         return max(self._check_interval_s, LIGHT_CHECK_SHARE * self.loop.now if self.options.is_light else 0.0)

@@ -1,7 +1,9 @@
 """`nodes-clean`, from the logs of nodes to the verdict."""
 
 import json
+import re
 import traceback
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -19,19 +21,25 @@ def plain(error, path="node/engines/blob/repair.py"):
     return f'Traceback (most recent call last):\n  File "/lib/tenfold/{path}", line 7, in f\n    g()\n{error}\n'
 
 
-def logged(error):
-    return json.dumps({"event": "work failed", "exception": plain(error), "timestamp": "2100-01-01T00:00:00Z"}) + "\n"
+def logged(error, after_s=5):
+    """Return a line of a log, whose time `check_log` fills in."""
+    return json.dumps({"event": "work failed", "exception": plain(error), "timestamp": f"<{after_s}>"}) + "\n"
+
+
+def with_times(text):
+    now = datetime.now(UTC)
+    return re.sub(r"<(\d+)>", lambda match: (now + timedelta(seconds=int(match[1]))).isoformat(), text)
 
 
 def check_log(tmp_path, text, fault="kill", node="n1"):
     """Check a run in which n1 logs `text`, and then loses its directory."""
     log, path = tmp_path / "node.log", tmp_path / "history.jsonl"
-    log.write_text(logged("ValueError: before the run"))
+    log.write_text(with_times(logged("ValueError: before the run")))
     cluster = Mock(LocalCluster, nodes=["n1"], layout=Mock(log_path=lambda _: log))
     with Recorder(path, make_header(1, {"loads": ["kv", "blob"]}, {})) as recorder, NodeLogs(cluster, recorder):
         recorder.record_fault("invoke", fault, node=node)
         with log.open("a") as file:
-            file.write(text)
+            file.write(with_times(text))
         log.unlink()
     return check_history(read_history(path), path)
 
@@ -59,6 +67,23 @@ def test_a_missing_file_is_expected_only_on_a_damaged_node(tmp_path, fault, node
     assert len(check_log(tmp_path, logged("FileNotFoundError: a"), fault, node).violations) == violations
 
 
+@pytest.mark.parametrize(
+    ("error", "result"),
+    [
+        ("TimeoutError", "undecided"),
+        ("tenfold.cluster.errors.Unreachable: no leader", "undecided"),
+        ("tenfold.cluster.errors.InvalidArgument: the key is empty", "violated"),
+        ("tenfold.cluster.ports.DiskFull: No space left on device (fault 1)", "held"),
+    ],
+)
+def test_a_fault_explains_no_request_that_fails_long_after_it(tmp_path, error, result):
+    check = check_log(tmp_path, logged(error) + logged(error, after_s=600))
+    (row,) = (row for row in check.guarantees if row.name == "nodes-clean")
+    assert row.result == result
+    assert result == "held" or re.search(r"first seen at 6\d\d\.", row.evidence)
+    assert bool(check.violations) == (result == "violated")
+
+
 def test_the_service_that_raised_gets_the_violation(tmp_path):
     check = check_log(tmp_path, logged("KeyError: 1") * 58)
     (violation,) = check.violations
@@ -68,7 +93,7 @@ def test_the_service_that_raised_gets_the_violation(tmp_path):
 
 def test_a_crash_has_the_time_at_which_it_was_logged(tmp_path):
     crash, exception = check_log(tmp_path, logged("KeyError: 1").replace("work failed", NODE_CRASHED)).witnesses()
-    assert crash.seen_ns == pytest.approx(exception.seen_ns)
+    assert crash.seen_ns == pytest.approx(exception.seen_ns, abs=1e9)
 
 
 @pytest.mark.parametrize("text", [plain("KeyError"), 'Fatal Python error: Aborted\n"node/__main__.py", line 1 in f'])
