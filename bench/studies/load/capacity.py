@@ -122,11 +122,16 @@ class Comparison:
 
     @property
     def _ratio(self) -> float | None:
-        """The last member's peak divided by the baseline's, if they can be compared."""
+        """The last member's peak divided by the baseline's, if they can be compared.
+
+        A lower bound can prove a gain, but neither a loss nor equality.
+        """
         first, last = self.members[0], self.members[-1]
-        if first is last or not (first.is_comparable and last.is_comparable):
+        if first is last or not first.is_comparable:
             return None
-        return last.curve.peak_per_s / first.curve.peak_per_s
+        ratio = last.curve.peak_per_s / first.curve.peak_per_s
+        is_clear_gain = ratio > 1 and _is_notable(ratio) and last.curve.peak.differs_from(first.curve.peak)
+        return ratio if last.is_comparable or is_clear_gain else None
 
     @property
     def conclusion(self) -> str:
@@ -139,6 +144,8 @@ class Comparison:
         if not last.curve.peak.differs_from(first.curve.peak):
             return f"{self.label(last)} and {self.size(first)} vary too much to compare"
         amount = f"{ratio:.1f} times" if ratio > 1 else f"{ratio:.0%}"
+        if last.is_lower_bound:
+            amount = f"at least {amount}"
         return f"{self.label(last)} serve {amount} as much as {self.size(first)}"
 
     @property

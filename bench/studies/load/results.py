@@ -154,7 +154,7 @@ class Results:
         if bounded is None:
             return ""
         advice = advise(bounded.curve, bounded.limit.resource, self.curves, self.options)
-        return f"A peak with ≥ is a lower bound, and cannot be compared: the cluster was not its limit. {advice}"
+        return f"A peak with ≥ is a lower bound, because the cluster was not its limit. {advice}"
 
     def format_capacities(self, comparison: Comparison) -> list[list[str]]:
         """Return a row for each cluster, in the order of CAPACITY_COLUMNS."""

@@ -115,6 +115,24 @@ def test_too_few_shards_explain_a_loss():
     assert "12 nodes had no shard to lead" in curve["summary"]
 
 
+@pytest.mark.parametrize(
+    ("bounded_nodes", "peak", "conclusion"),
+    [
+        (12, 700, "12 nodes serve at least 3.5 times as much as 3"),
+        (12, 210, "Lower bounds cannot be compared"),
+        (12, 100, "Lower bounds cannot be compared"),
+        (3, 700, "Lower bounds cannot be compared"),
+    ],
+)
+def test_a_lower_bound_proves_only_a_gain(bounded_nodes, peak, conclusion):
+    curves = [
+        small(nodes, 3, served, cpu=0.01 if nodes == bounded_nodes else 0.1) for nodes, served in ((3, 200), (12, peak))
+    ]
+    (chart,) = report(*curves)["charts"]
+    assert [bar["is_lower_bound"] for bar in chart["bars"]] == [bounded_nodes == 3, bounded_nodes == 12]
+    assert chart["conclusion"] == conclusion
+
+
 def test_noisy_peaks_are_not_called_equal():
     noisy = small(12, 3, 600)
     noisy.rounds[0] = replace(noisy.rounds[0], served_per_s=150)
@@ -152,7 +170,10 @@ def test_ideally_reads_cost_no_further_replica():
 def test_a_peak_that_the_nodes_did_not_limit_is_a_lower_bound(use, limit, better):
     document = report(small(3, 3, 200), small(12, 3, 300, cpu=0.06, **use), options={"--workload": "my file.py"})
     limits = [(curve["limit"], curve["is_lower_bound"]) for curve in document["curves"]]
-    assert limits == [("node-cpu", False), (limit, True)] and not document["answers"]
+    assert limits == [("node-cpu", False), (limit, True)]
+    assert document["answers"] == [
+        "Capacity by nodes, with 3 replicas: 12 nodes serve at least 1.5 times as much as 3."
+    ]
     assert "tenfold bench load --workload 'my file.py'" in document["advice"] and better in document["advice"]
 
 
