@@ -20,14 +20,7 @@ def test_the_headline_figures_of_the_readme_are_the_measured_ones():
     """Every number of the paragraph counts, so a new headline figure needs its source here."""
     page = tree.read("docs/reference/benchmarks.md")
     one_ms, three_ms = figures(r"\| 1 replica \| 3 replicas \|.*?\| put \| # ms [^|]*\| # ms", page)
-    measured = [
-        round(three_ms / one_ms, 1),
-        *figures("A slow follower takes # ms longer", page),
-        *figures("both followers slow, .*? a put takes # ms", page),
-        *figures(r"\| no fault \| \d+ of \d+ \| # ms", page),
-        *figures("resume a median of # s", page),
-        *figures("election timeout of # to # s", page),
-    ]
+    measured = [round(three_ms / one_ms, 1), *figures("resume a median of # s", page)]
     (headline,) = [part for part in tree.read("README.md").split("\n\n") if part.startswith("On two cores, a put")]
     assert [float(number) for number in re.findall(NUMBER, headline)] == measured
 

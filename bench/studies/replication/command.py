@@ -114,7 +114,7 @@ async def replication(
     The benchmark varies one setting at a time: replicas, the round trip between nodes, zones, slow and dead followers,
     fsync time, read consistency, YCSB mix, batch size, value size, arrival rate and transport. It shows the results
     beside the theoretical minimum in replication.html. It also measures how soon followers return a write, how long
-    a lost replica takes to rebuild, and what weaker modes lose in a failover. A full run takes about seven minutes.
+    a lost replica takes to rebuild, and what weaker modes lose in a failover. A full run takes about eight minutes.
     """
     if seconds is not None and not 0 < seconds <= 60:
         raise invalid("--seconds", f"{seconds:g} must be above 0 and at most 60")
