@@ -2,11 +2,12 @@
 
 import asyncio
 from dataclasses import replace
+from unittest.mock import AsyncMock
 
 import pytest
 
 from tenfold.cluster.errors import Code
-from tenfold.cluster.ports import StorageFailed
+from tenfold.cluster.ports import ChannelBroken, StorageFailed
 from tenfold.cluster.raft.messages import Message, MessageKind
 from tenfold.node.storage.snapshot import SnapshotSource
 from tenfold.node.storage.view import SnapshotSink
@@ -156,3 +157,53 @@ async def test_a_new_replica_that_missed_its_first_probe_does_not_wait_for_a_hea
         tap = ReceiverTap(node)
         may_apply.set()
         await world.until(lambda: tap.headers, "the snapshot begins", timeout_s=3 * limits.tick_ms / 1000)
+
+
+async def test_a_stalled_engine_or_a_removed_replica_is_not_frozen(world):
+    """A stalled engine lacks applied writes, which a snapshot with the applied index would lose."""
+    medium = world.states[world.sender.config.node]
+    assert (await world.put(b"k0", b"only in the batch")).code == 0
+    medium.stalled = True
+    with refused(Code.OVERLOADED, "stalled"):
+        await world.sender.snapshots._freeze(world.leader_replica, snapshot_request(world))
+    medium.stalled = False
+    world.sender.ready_loop.remove(world.leader_replica)
+    with refused(Code.WRONG_SHARD, "no longer here"):
+        await world.sender.snapshots._freeze(world.leader_replica, snapshot_request(world))
+    assert not world.frozen.total
+
+
+async def test_a_freeze_that_is_cancelled_just_after_it_ran_is_released(world):
+    async def cancel():
+        freezing.cancel()
+
+    resume = await pause_ready_loop(world.sender)
+    freezing = asyncio.ensure_future(world.sender.snapshots._freeze(world.leader_replica, snapshot_request(world)))
+    await asyncio.gather(world.sender.ready_loop.run_between_rounds(cancel), resume())
+    assert freezing.cancelled() and (world.frozen.total, world.frozen.open) == (1, 0)
+
+
+async def test_a_transfer_without_progress_is_given_up_and_requested_again(monkeypatch):
+    async with LaggingWorld(writes=20, snapshot_resume_ms=300) as world:
+        with monkeypatch.context() as patched:
+            patched.setattr(world.sender.peers, "send_snapshot", AsyncMock(side_effect=ChannelBroken("reset")))
+            node = await world.start_lagging_node()
+            await world.until(lambda: world.frozen.total == 2, "a second transfer begins", timeout_s=2)
+        await world.installed(node)
+        assert world.frozen.max_open == 1
+
+
+async def test_a_request_that_finds_no_free_slot_is_repeated(world):
+    world.sender.snapshots._active = world.limits.snapshots_sending_max
+    node = await world.start_lagging_node()
+    await world.advance_time(1)
+    assert not world.frozen.total
+    world.sender.snapshots._active = 0
+    await world.installed(node)
+
+
+async def test_a_transfer_that_has_not_begun_when_the_sender_closes_freezes_nothing(world):
+    world.sender.snapshots.send(world.leader_replica, snapshot_request(world))
+    await world.sender.snapshots.close()
+    await world.advance_time(0.1)
+    assert not world.frozen.total
