@@ -8,10 +8,20 @@ import pytest
 from tenfold.cluster.raft.messages import Entry, HardState
 from tenfold.node.storage.log import ShardRound
 from tenfold.node.storage.memory import CrashableDisk
-from tenfold.node.storage.record import FRAME_BYTES, RECORD_BYTES, FrameKind
+from tenfold.node.storage.record import FRAME_BYTES, FRAME_MAGIC, RECORD_BYTES, FrameKind, RecordKind
 from tenfold.node.storage.segment import HEAD_BYTES
 from tenfold.node.storage.sync_mark import LOG_MARK_PATH
-from tests.node.storage.storage_world import after_round, begun, difference, drive, next_round, open_log, places_of
+from tests.node.storage.storage_world import (
+    VOTERS,
+    OneLog,
+    after_round,
+    begun,
+    difference,
+    drive,
+    next_round,
+    open_log,
+    places_of,
+)
 
 ROUNDS = 24
 
@@ -195,3 +205,37 @@ def test_log_bytes_stored_as_a_value_are_never_taken_for_rounds(written):
     medium.flip(active, 8 * (len(medium.names[active].data) - len(copy) * 2 - 400))
     medium.names[active].durable = medium.names[active].data
     assert difference(model, drive(open_log(medium.attach(), "boot-2"))[1]) == ""
+
+
+def test_the_search_for_the_next_round_passes_a_value_that_looks_like_one():
+    storage = OneLog()
+    storage.append(ShardRound(1, 11, [Entry(1, 1, 0, FRAME_MAGIC)], HardState(1), None))
+    frame = [position for position in places_of(storage.disk, storage.segments[-1]) if not position.shard][-1]
+    storage.log.begin(2, 21, VOTERS, fresh=True)
+    storage.append()
+    storage.medium.flip(frame.path, 8 * frame.offset)
+    shards = storage.start("boot-2")
+    assert "before an intact round" in shards[1].quarantine and not shards[2].quarantine
+
+
+def test_a_log_stays_suspect_if_the_record_of_that_is_damaged(written):
+    medium = written.flipped(written.paths[1], 8)
+    log, _ = drive(open_log(medium.attach()))
+    log.release({})
+    (name,) = medium.attach().list("log")
+    (mark,) = [place for place in places_of(medium.attach(), f"log/{name}") if place.record == RecordKind.SUSPECT]
+    medium.flip(mark.path, 8 * (mark.offset + RECORD_BYTES))
+    log, _ = drive(open_log(medium.attach()))
+    assert "a mark is damaged" in log.begin(4, 41, VOTERS, fresh=False)
+
+
+def test_the_segments_are_copied_aside_again_if_the_list_of_copies_is_unreadable(written):
+    medium = written.flipped(written.paths[1], 8)
+    drive(open_log(medium.attach()))
+    copy = written.paths[0].replace("log/", "damaged/")
+    medium.attach().remove(copy)
+    for path in medium.names:
+        if path.startswith("damaged/replicas"):
+            medium.flip(path, 8 * (len(medium.names[path].data) - 1))
+    drive(open_log(medium.attach()))
+    assert medium.names[copy].durable == medium.names[written.paths[0]].data

@@ -1,17 +1,27 @@
 """The real disk: gathered writes, what a full or failing disk does, where syncs run, and one process per directory."""
 
 import asyncio
+import ctypes
 import errno
 import os
 import resource
 import signal
 import subprocess
 import sys
+from unittest.mock import Mock
 
 import pytest
 
 from tenfold.cluster.ports import DiskFull, StorageFailed
-from tenfold.node.storage.disk import JOIN_BYTES_MAX, PIECES_MAX, DirectoryInUse, RealDisk, Syncer
+from tenfold.node.storage.disk import (
+    JOIN_BYTES_MAX,
+    PIECES_MAX,
+    DirectoryInUse,
+    RealDisk,
+    Syncer,
+    boot_id,
+    sync_file_system,
+)
 from tests.cluster.wire.forked_child import error_in_forked_child
 
 
@@ -163,3 +173,76 @@ def test_directory_is_locked_by_one_process(tmp_path):
         RealDisk(tmp_path)
     disk.close()
     RealDisk(tmp_path).close()
+
+
+def failing(number):
+    return Mock(side_effect=OSError(number, os.strerror(number)))
+
+
+@pytest.mark.parametrize(("number", "error_type"), [(errno.EIO, StorageFailed), (errno.ENOSPC, DiskFull)])
+@pytest.mark.parametrize(
+    ("system_call", "operation"),
+    [
+        ("pwrite", lambda disk, file: file.overwrite(b"x")),
+        ("pread", lambda disk, file: file.read(0, 1)),
+        ("open", lambda disk, file: disk.create("b")),
+        ("open", lambda disk, file: RealDisk(disk.root / "b")),
+        ("mkdir", lambda disk, file: disk.make_directory("b")),
+        ("rename", lambda disk, file: disk.rename("a", "b")),
+    ],
+)
+def test_a_failed_system_call_is_a_storage_error_with_the_path(
+    disk, monkeypatch, system_call, operation, number, error_type
+):
+    file = disk.create("a")
+    with monkeypatch.context() as patched, pytest.raises(StorageFailed, match=str(disk.root)) as failure:
+        patched.setattr(os, system_call, failing(number))
+        operation(disk, file)
+    assert failure.type is error_type
+    file.close()
+
+
+@pytest.mark.parametrize(
+    ("operation", "problem"),
+    [(lambda file: file.append([b"x"]), "could not be undone"), (lambda file: file.truncate(0), "truncate failed")],
+)
+def test_a_failed_truncation_poisons_the_file(disk, monkeypatch, operation, problem):
+    """The end of the file is unknown, so a retry must not succeed."""
+    file = disk.create("a")
+    with monkeypatch.context() as patched, pytest.raises(StorageFailed):
+        patched.setattr(os, "pwritev", failing(errno.ENOSPC))
+        patched.setattr(os, "ftruncate", failing(errno.EIO))
+        operation(file)
+    with pytest.raises(StorageFailed, match=problem):
+        file.append([b"y"])
+    file.close()
+
+
+async def test_a_sync_that_the_journal_cannot_record_poisons_the_file(disk):
+    disk.journal = Mock(skips_log_syncs=False, record_sync=failing(errno.ENOSPC))
+    file = disk.create("a")
+    with pytest.raises(StorageFailed, match="recording a sync failed"):
+        await file.sync()
+    with pytest.raises(StorageFailed, match="recording a sync failed"):
+        file.append([b"x"])
+    file.close()
+
+
+def test_a_failed_directory_sync_is_never_a_full_disk(disk, monkeypatch):
+    """Callers retry after DiskFull, and a second sync could report success for lost changes."""
+    monkeypatch.setattr(os, "fsync", failing(errno.ENOSPC))
+    with pytest.raises(StorageFailed, match="sync directory") as failure:
+        disk.sync_directory("")
+    assert failure.type is StorageFailed
+
+
+def test_a_failed_file_system_sync_is_reported(tmp_path, monkeypatch):
+    monkeypatch.setattr(ctypes, "CDLL", Mock(return_value=Mock(syncfs=lambda descriptor: -1)))
+    monkeypatch.setattr(ctypes, "get_errno", lambda: errno.EIO)
+    with pytest.raises(StorageFailed, match=os.strerror(errno.EIO)):
+        sync_file_system(tmp_path)
+
+
+def test_an_unreadable_boot_id_is_empty(tmp_path, monkeypatch):
+    monkeypatch.setattr("tenfold.node.storage.disk.BOOT_ID", tmp_path / "missing")
+    assert boot_id() == ""

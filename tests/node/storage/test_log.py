@@ -1,5 +1,7 @@
 """The log: retention, its invariants, and its behaviour on a full or failing disk."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from tenfold.cluster.limits import Limits
@@ -185,3 +187,13 @@ def test_failed_directory_sync_of_a_new_segment_is_fatal():
     harness.medium.incarnation += 1
     recovered = harness.start()[1]
     assert recovered.entries[-1].index >= synced and not recovered.quarantine
+
+
+def test_a_failed_write_is_never_retried():
+    storage = OneLog()
+    storage.append(added(1))
+    storage.log._file.append = Mock(side_effect=[StorageFailed("write: EIO"), 0])
+    for _ in range(2):
+        with pytest.raises(StorageFailed, match="write: EIO"):
+            storage.append(added(4))
+    assert storage.start()[1].entries == added(1).entries

@@ -2,14 +2,17 @@
 
 import asyncio
 import random
+from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from tenfold.cluster.ports import StorageFailed
+from tenfold.cluster.ports import DiskFull, StateDamaged, StorageFailed
+from tenfold.node.storage import compaction, rocks_state
 from tenfold.node.storage.identity import ForeignFile, Identity
-from tenfold.node.storage.rocks_state import RocksState
+from tenfold.node.storage.rocks_state import IDENTITY_KEY, RocksState, move_damaged_engine
 from tests.node.storage.storage_world import flipped
 
 IDENTITY = Identity(bytes(range(16)), "n1")
@@ -117,3 +120,63 @@ def test_scan_raises_on_corruption(tmp_path, reverse):
             read()
     path.write_bytes(original)
     assert len(read()) == 1000
+
+
+@pytest.mark.parametrize(
+    ("target", "operation"),
+    [
+        ("rocksdict.Rdict.get", lambda state: state.get(b"k")),
+        ("rocksdict.Rdict.write", lambda state: state.write({b"k": b"value"})),
+        ("tenfold.node.storage.compaction.estimate_deleted_bytes", lambda state: state.write({b"k": None})),
+        ("tenfold.node.storage.scanner.Scanner.note_write", lambda state: state.write({b"k": None})),
+    ],
+)
+def test_after_corruption_every_call_fails(tmp_path, monkeypatch, target, operation):
+    with closing(opened(tmp_path)) as state:
+        with monkeypatch.context() as patched, pytest.raises(StateDamaged, match="checksum mismatch"):
+            patched.setattr(target, Mock(side_effect=Exception("Corruption: block checksum mismatch")))
+            operation(state)
+        with pytest.raises(StateDamaged, match="checksum mismatch"):
+            state.get(b"other")
+
+
+async def test_a_failed_compaction_stops_the_engine(tmp_path, monkeypatch):
+    monkeypatch.setattr(rocks_state, "wait_until_due", lambda period_s: asyncio.sleep(0))
+    monkeypatch.setattr(compaction.CompactionPolicy, "has_enough_garbage", lambda *_: True)
+    monkeypatch.setattr(compaction, "FREE_BYTES_MIN", 0)
+    monkeypatch.setattr(compaction, "compact", Mock(side_effect=Exception("IO error")))
+    with closing(opened(tmp_path)) as state:
+        with pytest.raises(StorageFailed, match="compact: IO error") as failure:
+            await state.reclaim_space()
+        assert failure.type is StorageFailed, "the node would discard a damaged state"
+        with pytest.raises(StorageFailed, match="compact: IO error"):
+            state.get(b"k")
+
+
+def test_a_first_open_on_a_full_disk_can_be_repeated(tmp_path, monkeypatch):
+    with monkeypatch.context() as patched, pytest.raises(DiskFull):
+        patched.setattr("rocksdict.Rdict.flush", Mock(side_effect=Exception("IO error: No space left on device")))
+        opened(tmp_path)
+    opened(tmp_path).close()
+
+
+def test_data_without_an_identity_is_not_adopted(tmp_path):
+    with closing(opened(tmp_path)) as state:
+        state.write({IDENTITY_KEY: None, b"k": b"value"})
+    with pytest.raises(StorageFailed, match="no identity record"):
+        opened(tmp_path)
+
+
+def test_a_damaged_engine_that_cannot_be_moved_stays_in_place(tmp_path):
+    (tmp_path / "state").mkdir()
+    (tmp_path / "state.damaged").write_text("not a directory")
+    with pytest.raises(StorageFailed, match="set aside"):
+        move_damaged_engine(tmp_path / "state")
+    assert (tmp_path / "state").is_dir()
+
+
+async def test_a_scrub_notices_that_the_name_of_the_manifest_is_lost(tmp_path):
+    with closing(opened(tmp_path)) as state:
+        (tmp_path / "state/CURRENT").write_bytes(b"\xff")
+        with pytest.raises(StateDamaged, match="CURRENT"):
+            await state.scrub(bytes_per_s=1 << 30)
