@@ -4,6 +4,7 @@ import errno
 import random
 import stat
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -134,3 +135,35 @@ def test_the_file_of_a_killed_backup_is_removed_but_not_that_of_a_running_one(ba
             pass
     assert [heading for heading, _ in read_all(backup)] == [ChunkHeading("1-1-1.0")]
     assert set(backup.parent.iterdir()) == {backup, unrelated}
+
+
+def test_a_directory_is_neither_replaced_nor_deleted(backup):
+    directory = backup.with_name(f"{backup.name}.folder.partial")
+    directory.mkdir()
+    with pytest.raises(InvalidArgument, match="is not a backup"), write_backup(directory, MANIFEST):
+        pass
+    with write_backup(backup, MANIFEST):
+        pass
+    assert directory.is_dir()
+
+
+def test_a_path_that_cannot_be_used_is_an_invalid_argument(backup, monkeypatch):
+    missing = backup.parent / "missing" / "backup"
+    with pytest.raises(InvalidArgument, match="cannot create a file in"), write_backup(missing, MANIFEST):
+        pass
+    with pytest.raises(InvalidArgument, match="does not exist"):
+        read_all(missing)
+    with pytest.raises(InvalidArgument, match="is not a regular file"):
+        read_all(backup.parent)
+    with monkeypatch.context() as patched, pytest.raises(InvalidArgument, match=r"cannot read .*: Permission denied"):
+        patched.setattr(Path, "open", Mock(side_effect=OSError(errno.EACCES, "Permission denied")))
+        read_all(backup)
+
+
+def test_without_hard_links_an_incomplete_backup_is_written_but_replaces_nothing(backup, monkeypatch):
+    monkeypatch.setattr("os.link", Mock(side_effect=OSError(errno.EPERM, "Operation not permitted")))
+    with pytest.raises(FileExistsError), write_backup(backup, MANIFEST) as writer:
+        writer.may_replace = False
+    with write_backup(backup.with_name("new"), MANIFEST) as writer:
+        writer.may_replace = False
+    assert read_all(backup) == SECTIONS and read_all(backup.with_name("new")) == []

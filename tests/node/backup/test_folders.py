@@ -2,17 +2,21 @@
 
 import os
 from contextlib import closing, contextmanager
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from tenfold import Code, LocalCluster
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.local.cluster_file import new_cluster
+from tenfold.cluster.local.launcher import Condition
 from tenfold.cluster.local.layout import STAGING, Layout
 from tenfold.cluster.raft.messages import Entry, HardState
 from tenfold.cluster.types import EntryKind
-from tenfold.node.backup.create import describe_cluster
+from tenfold.node.backup.create import create_backup, describe_cluster
 from tenfold.node.backup.file_format import Manifest, ShardHeading, read_backup, write_backup
 from tenfold.node.backup.installation import replace_cluster
+from tenfold.node.backup.recover import recover_cluster
 from tenfold.node.backup.restore import NewSize, restore_backup
 from tenfold.node.backup.survivors import open_stopped_node
 from tenfold.node.engines.database.connection import Connection
@@ -30,6 +34,8 @@ from tenfold.proto.gen.entry_pb2 import EntryPayload, Request
 from tenfold.proto.gen.kv_pb2 import KvCommand, KvOp
 from tenfold.proto.gen.meta_pb2 import ShardMap
 from tenfold.proto.gen.stream_pb2 import StreamOp, StreamTransaction
+from tests.node.backup.sample import ignore_progress
+from tests.refused import refused
 
 MANIFEST = Manifest(1, "00" * 16, 1, 1, [""], None, 1, None, used_protocols=["edge"])
 APPLIED_INDEX = 7
@@ -144,3 +150,31 @@ def test_a_second_recovery_keeps_the_folders_of_the_first(tmp_path):
         directories.append(replace_cluster(layout, staging))
     kept_ids = [Layout(directory).read().cluster_id for directory in [*directories, layout.root]]
     assert kept_ids == [cluster.cluster_id for cluster in clusters]
+
+
+@pytest.fixture
+async def stopped_cluster(restored):
+    cluster = LocalCluster(dir=restored.root)
+    yield cluster
+    await cluster.close()
+
+
+async def test_a_backup_of_a_stopped_cluster_says_how_to_start_it(stopped_cluster, tmp_path):
+    with refused(Code.UNAVAILABLE, "no node is running; start the cluster"):
+        await create_backup(stopped_cluster, tmp_path / "second", ignore_progress)
+    assert not list(tmp_path.glob("second*"))
+
+
+async def test_a_recovery_does_not_replace_damaged_data_with_an_empty_cluster(restored, stopped_cluster):
+    before = restored.read()
+    for table in (restored.node_directory("n1") / STATE_DIRECTORY).glob("*.sst"):
+        table.write_bytes(b"damaged")
+    with refused(Code.CONDITION_FAILED, "no node has any data left"):
+        await recover_cluster(stopped_cluster, ignore_progress)
+    assert restored.read() == before
+
+
+async def test_a_recovery_does_not_take_a_paused_node_for_a_lost_one(stopped_cluster):
+    stopped_cluster.status = AsyncMock(return_value=[Mock(node="n1", reply=None, condition=Condition.PAUSED)])
+    with refused(Code.UNAVAILABLE, "n1 is paused and does not respond"):
+        await recover_cluster(stopped_cluster, ignore_progress)

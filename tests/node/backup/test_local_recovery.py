@@ -4,14 +4,16 @@ import itertools
 import json
 import os
 import shutil
+from unittest.mock import Mock
 
 import pytest
 
 from tenfold import Code, LocalCluster
 from tenfold.cluster.local.layout import Layout
 from tenfold.node.backup import restore
-from tenfold.node.backup.recover import recover_cluster
+from tenfold.node.backup.recover import _describe_stopped_cluster, recover_cluster
 from tenfold.node.backup.restore import NewSize, restore_backup
+from tenfold.node.engines.blob.chunk_service import ChunkService
 from tests.node.backup.interruptions import interrupted
 from tests.node.backup.sample import ignore_progress, keys_of
 from tests.process.command import run_text
@@ -94,3 +96,24 @@ async def test_a_killed_restore_is_repeated_with_the_options_of_the_second_comma
         assert sorted(os.listdir(layout.root)) == ["cluster.json", "lock", "master-keys", "n1"]
         assert layout.read_verified().names == ["n1"]
     assert step > 4
+
+
+async def test_a_disk_that_hangs_ends_the_recovery_instead_of_losing_its_objects(broken, monkeypatch):
+    monkeypatch.setattr(ChunkService, "list", Mock(side_effect=TimeoutError))
+    before = broken.read()
+    with refused(Code.UNAVAILABLE, "n1 has not responded"):
+        await recover(broken.root)
+    assert broken.read() == before and not list(broken.root.glob(".tenfold*"))
+
+
+async def test_a_higher_replication_factor_that_the_survivor_has_missed_is_kept(sample, tmp_path):
+    layout = Layout(tmp_path / "cluster")
+    backup = sample.write(tmp_path / "backup", without=sample.blocks_by_file)
+    await restore_backup(backup, layout, NewSize(nodes=2, replicas=1), ignore_progress)
+    settings = layout.read()
+    settings.first_replication_factor, settings.replication_factor = 1, 2
+    layout.write(settings)
+    cluster = LocalCluster(dir=layout.root)
+    manifest = await _describe_stopped_cluster(cluster)
+    await cluster.close()
+    assert manifest.replication_factor == 2
