@@ -2,16 +2,17 @@
 
 import asyncio
 from copy import deepcopy
+from unittest.mock import DEFAULT, AsyncMock
 
 import pytest
 import structlog
 
 from tenfold.cluster.errors import Code, TenfoldError
-from tenfold.cluster.ports import ChannelBroken
+from tenfold.cluster.ports import ChannelBroken, DiskFull
 from tenfold.node.placement.join import NOTHING_LOST, PATH, Joiner, LossRecord
 from tenfold.node.storage.identity import Identity, MirroredFile
 from tenfold.node.storage.memory import CrashableDisk
-from tenfold.proto.gen import meta_pb2
+from tenfold.proto.gen import meta_pb2, node_pb2
 from tests.node.cluster_world import CLUSTER_ID, ClusterWorld, first_replica, holds_nothing
 
 pytestmark = pytest.mark.virtual_time
@@ -179,3 +180,25 @@ async def test_peers_find_a_node_whose_seeds_were_all_removed():
         assert set(node.map.addresses()) == {"n1", "n2", "n3"}, "it knows only the initial members"
         await world.until(lambda: node.loss.epoch is not None, "it has received the epoch")
         await wait_until_connected(world, node)
+
+
+async def test_the_map_of_another_cluster_is_not_adopted(world, monkeypatch):
+    await world.fill(1)
+    reply = node_pb2.JoinReply(map=world.map(), epoch=1)
+    reply.map.cluster_id = bytes(16)
+    with monkeypatch.context() as patched:
+        patched.setattr(Joiner, "_request_join", AsyncMock(return_value=reply))
+        node = await world.join("n4")
+        await world.until(lambda: Joiner._request_join.await_count > 1, "it tries again")
+        assert node.map.epoch == 0 and node.loss.epoch is None
+    await wait_until_connected(world, node)
+
+
+async def test_a_data_loss_is_recorded_once_the_disk_has_space(world):
+    await world.fill(1)
+    world.partition("n3")
+    node = world.nodes["n3"]
+    node.loss.record_loss = AsyncMock(wraps=node.loss.record_loss, side_effect=[DiskFull("no space"), DEFAULT])
+    await node.shards.quarantine_all("the folder is an old copy")
+    node = await world.restart("n3")
+    assert node.loss.epoch is None and not node.shards.replicas

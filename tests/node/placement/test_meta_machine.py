@@ -221,3 +221,18 @@ def test_replicas_are_added_only_to_members_that_are_not_leaving() -> None:
     assert [replica.id for replica in world.map.shards[1].replicas] == [1, 2, 3]
     for name in ("add_replica", "retire_replica", "settle"):
         world.fails(f"{name}.shard: 5, must be 0 to 4", **{name: {"shard": 5, "version": 1}})
+
+
+def test_of_two_rotations_with_the_same_version_the_first_wins() -> None:
+    world = World()
+    for version, ciphertext in (2, b"first"), (2, b"concurrent"), (1, b"late"):
+        world.succeeds(set_secrets={"version": version, "ciphertext": ciphertext})
+        assert world.map.secrets.ciphertext == b"first"
+
+
+def test_a_late_or_premature_end_of_a_reset_is_ignored() -> None:
+    world = World()
+    world.succeeds(begin_reset=2)
+    for reset in (2, 1, 3):
+        world.succeeds(finish_reset=reset)
+        assert world.map.resets_finished == 2
