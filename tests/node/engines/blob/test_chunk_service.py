@@ -1,11 +1,14 @@
 """The index of a node's chunk files agrees with its folder."""
 
 import asyncio
+import errno
+from unittest.mock import patch
 
 import pytest
 
+from tenfold.client.blob.bodies import single_block
 from tenfold.cluster.errors import Unavailable
-from tenfold.node.engines.blob.chunk_service import ChunkService
+from tenfold.node.engines.blob.chunk_service import ChunkService, Removal
 from tenfold.node.storage.chunks import ChunkFiles
 from tenfold.node.storage.folder import RealFolder
 from tenfold.proto.gen.blob_pb2 import Block
@@ -57,3 +60,13 @@ async def test_a_file_that_is_finished_during_a_rescan_is_not_lost(tmp_path):
             await asyncio.sleep(0)
         await service.rescan()
     assert CHUNK in service.names and not service.lost
+
+
+async def test_a_file_that_the_disk_fails_to_remove_is_found_again_and_removed_later(tmp_path):
+    files = ChunkFiles(RealFolder(tmp_path / "chunks"))
+    service = ChunkService(files, tmp_path / "master-keys", asyncio.to_thread)
+    await service.write_file(CHUNK, single_block(b"data"))
+    with patch.object(files, "remove", side_effect=OSError(errno.EIO, "I/O error")):
+        assert not await service.remove(CHUNK, Removal.GARBAGE)
+    await service.rescan()
+    assert await service.remove(CHUNK, Removal.GARBAGE)

@@ -13,7 +13,7 @@ from tenfold.client.core.sync_wrapper import Loop
 from tenfold.cluster.errors import InvalidArgument, TenfoldError
 from tenfold.cluster.formats.chunks import BLOCK_BYTES
 from tenfold.cluster.local.master_keys import MasterKeys
-from tenfold.proto.gen.blob_pb2 import BlobOp
+from tenfold.proto.gen.blob_pb2 import BlobObject, BlobOp
 from tests.node.engines.blob.blob_world import DATA, Nodes
 
 
@@ -228,3 +228,12 @@ async def test_concurrent_changes_to_the_rules_of_a_bucket_all_take_effect(nodes
     await asyncio.gather(*(blob.notify("b-1", queue=name) for name in names))
     settings = await read_settings("b-1")
     assert sorted(rule.prefix for rule in settings.rules) == sorted(rule.queue for rule in settings.notices) == names
+
+
+def test_a_second_download_to_the_same_path_is_refused_and_leaves_the_first_intact(tmp_path):
+    path = tmp_path / "download"
+    with files._open_download_target(path, BlobObject()) as first:
+        first.write(b"data")
+        with pytest.raises(TenfoldError, match="another download"), files._open_download_target(path, BlobObject()):
+            pass
+    assert path.read_bytes() == b"data"

@@ -138,6 +138,30 @@ def test_the_completion_of_an_upload_that_began_before_the_floor_can_be_retried(
     assert bucket.try_op(BlobOp.COMPLETE_UPLOAD, **completion) is None
 
 
+@pytest.mark.parametrize(
+    "etags",
+    [{}, {2: "00", 1: "00"}, {1: "00", 4: "00"}, {1: "ff"}, {2: "00", 3: "00"}],
+    ids=["empty", "unordered", "missing part", "replaced part", "small part"],
+)
+def test_a_completion_with_a_wrong_list_stores_nothing_and_keeps_the_parts(etags):
+    bucket = Bucket()
+    upload = {"key": "k", "upload": bucket.op(BlobOp.BEGIN_UPLOAD, key="k").upload}
+    for number, size in enumerate((PART_BYTES_MIN, 1, 1), start=1):
+        body = {"name": f"1-{HOUR_MS:x}-{number}", "size": size}
+        bucket.op(BlobOp.PUT_PART, **upload, parts=[{"number": number, "etag": "00", "size": size, "body": body}])
+    parts = [{"number": number, "etag": etag} for number, etag in etags.items()]
+    assert bucket.try_op(BlobOp.COMPLETE_UPLOAD, **upload, parts=parts) is None
+    assert not bucket.keys()
+    parts = [{"number": number, "etag": "00"} for number in (1, 2)]
+    assert bucket.op(BlobOp.COMPLETE_UPLOAD, **upload, parts=parts).size == PART_BYTES_MIN + 1
+
+
+def test_a_client_with_stale_settings_cannot_put_unencrypted_bytes_into_an_encrypted_bucket():
+    put = {"key": "k", "size": 1, "bodies": [{"small": b"x", "size": 1, "name": f"1-{HOUR_MS:x}-1"}]}
+    assert Bucket().try_op(BlobOp.PUT, **put) is not None
+    assert Bucket(encrypted=True).try_op(BlobOp.PUT, **put) is None
+
+
 def test_a_copy_does_not_bring_unencrypted_bytes_into_an_encrypted_bucket():
     bucket = Bucket()
     bucket.put("plain")

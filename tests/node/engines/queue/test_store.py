@@ -340,6 +340,16 @@ def test_redrive_returns_dead_letters_to_their_source_queue(world):
     assert [message.body for message in receive(world)] == [b"of nobody"]
 
 
+@pytest.mark.parametrize("has_fallback", [True, False])
+def test_a_message_for_a_missing_queue_goes_to_its_fallback_queue_if_that_exists(world, has_fallback):
+    if has_fallback:
+        create_queue(world)
+    run_ops(world, QueueOp(kind=QueueOp.SEND, queue="missing", body=b"a", only_if_created=True, fallback_queue="q"))
+    deliver_outbox(world)
+    assert [message.body for message in receive(world, count=9)] == ([b"a"] if has_fallback else [])
+    assert not world.unfinished_work().put_off
+
+
 def deliver_outbox(world):
     """Deliver the shard's outbox to the shard itself."""
     outbox = world.unfinished_work()

@@ -183,3 +183,36 @@ def test_a_small_pulse_deletes_few_batches():
     world.run(StreamOp.TRIM, offset=9)
     world.pulse(keys_max=3)
     assert world.row_kinds()[b"b"] == 7
+
+
+def decide_new_transaction(world, *, commits):
+    """Return the fields that identify the producer, and the decided transaction."""
+    transaction = world.run(StreamOp.PRODUCER, name="id", offset=1000).transaction
+    identity = {"name": "id", "producer": transaction.producer, "epoch": transaction.epoch}
+    world.run(StreamOp.JOIN, **identity)
+    return identity, world.run(StreamOp.DECIDE, **identity, offset=int(commits)).transaction
+
+
+@pytest.mark.parametrize("commits", [True, False])
+def test_a_decision_cannot_be_reversed_while_its_markers_are_written(commits):
+    world = World()
+    identity, decided = decide_new_transaction(world, commits=commits)
+    assert world.run(StreamOp.DECIDE, **identity, offset=int(not commits)).error == error_codes.INVALID_TXN_STATE
+    assert transactions.get_transaction("id", world.view) == decided
+
+
+def test_a_fenced_producer_cannot_complete_a_transaction():
+    world = World()
+    identity, decided = decide_new_transaction(world, commits=True)
+    world.run(StreamOp.PRODUCER, name="id")
+    assert world.run(StreamOp.DONE, **identity, number=decided.number).error == error_codes.INVALID_PRODUCER_EPOCH
+    assert transactions.get_transaction("id", world.view).decided == transactions.COMMIT
+
+
+def test_the_timeout_of_a_producer_id_whose_epochs_ran_out_does_not_fence_its_successor(monkeypatch):
+    monkeypatch.setattr(transactions, "EPOCH_MAX", 0)
+    world = World()
+    old, new = (world.run(StreamOp.PRODUCER, name="id").transaction for _ in range(2))
+    assert new.producer != old.producer
+    assert not world.run(StreamOp.EXPIRE, producer=old.producer).error
+    assert transactions.get_transaction("id", world.view) == new

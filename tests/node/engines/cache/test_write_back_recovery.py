@@ -1,0 +1,116 @@
+"""A write-back database stores or hands over what it has acknowledged, and reports what it loses."""
+
+from collections import deque
+from unittest.mock import patch
+
+import pytest
+from msgspec import msgpack
+
+from tenfold.client.cache import Settings
+from tenfold.cluster.errors import Code
+from tenfold.node.engines.cache.memory.values import unpack
+from tenfold.node.engines.cache.persistence import encoder, keyspace
+from tenfold.node.engines.cache.persistence.flush import PROPOSAL_OPS_MAX
+from tenfold.node.engines.cache.reply import Context
+from tenfold.node.engines.cache.sharding import shard_state
+from tests.client.cache.cache_world import BOUND, CacheWorld
+
+pytestmark = pytest.mark.virtual_time
+
+
+class Leader:
+    """The leader of a write-back database that flushes only on request, and hands over one key per page."""
+
+    def __init__(self, world, engine, state):
+        self.world = world
+        self.engine = engine
+        self.state = state
+        self.space = state.space(BOUND)
+
+    async def query(self, command):
+        return await self.engine.router.query(Context(db=BOUND), command.encode().split())
+
+    async def flush(self):
+        self.space.flush()
+        await self.world.until(lambda: not self.space.flushes_in_flight, "the flush has ended")
+
+    def rejecting_proposals(self, when=lambda proposal: True):
+        propose = self.space._propose
+        return patch.object(
+            self.space,
+            "_propose",
+            lambda proposal: proposal.fail(Code.OVERLOADED) if when(proposal) else propose(proposal),
+        )
+
+    def export(self):
+        """Yield the keys and values for the next leader. A deletion has the value None."""
+        cursor = shard_state.NO_CURSOR
+        while not self.state.handed_over:
+            cursor, entries = msgpack.decode(self.state.export_page(cursor, splits_all_types=True))
+            for _db, key, _expiry_ms, packed in entries:
+                yield key, packed and unpack(packed)
+
+
+@pytest.fixture
+def nodes():
+    return 1
+
+
+@pytest.fixture
+async def leader(nodes):
+    async with CacheWorld(nodes=nodes) as world:
+        await world.start_engines()
+        for server in world.servers.values():
+            server.engine.env.settings[BOUND] = Settings(write="back", store="users/")
+        engine = world.servers[(await world.wait_for_leader()).config.node].engine
+        with patch.object(keyspace, "WRITE_BACK_DELAY_S", 3600), patch.object(shard_state, "PAGE_BYTES", 0):
+            yield Leader(world, engine, await engine.leases.wait_for_lease(1))
+
+
+async def test_uncommitted_values_and_deletions_are_handed_over(leader):
+    await leader.query("MSET committed 1 deleted 1")
+    await leader.flush()
+    await leader.query("DEL deleted")
+    await leader.query("RPUSH list 1")
+    assert dict(leader.export()) == {b"deleted": None, b"list": deque([b"1"])}
+
+
+async def test_a_change_of_settings_during_a_handover_deletes_no_key(leader):
+    await leader.query("MSET a 1 b 1")
+    exported = leader.export()
+    assert next(exported) == (b"a", b"1")
+    leader.state.reset_database(BOUND)
+    assert not list(exported)
+
+
+@pytest.mark.parametrize(("is_handed_over", "lost"), [(False, 2), (True, 0)])
+async def test_a_last_flush_that_fails_is_reported_unless_the_next_leader_has_its_keys(leader, is_handed_over, lost):
+    await leader.query("MSET a 1 b 1")
+    if is_handed_over:
+        list(leader.export())
+    with leader.rejecting_proposals():
+        leader.state.reset_database(BOUND)
+    await leader.flush()
+    assert leader.space.pool.removals["unwritten"] == lost
+
+
+async def test_a_large_container_replaces_the_stored_value_only_once_all_its_rows_are_stored(leader):
+    size = PROPOSAL_OPS_MAX + 1
+    await leader.world.put(b"users/key", b"old")
+    await leader.query("DEL key")
+    await leader.query("RPUSH key" + " element" * size)
+    with leader.rejecting_proposals(when=lambda proposal: b"users/key" not in proposal.writes):
+        await leader.flush()
+    assert (await leader.world.get(b"users/key")).value == b"old"
+    await leader.flush()
+    assert leader.space.evict(b"key")
+    assert await leader.query("LRANGE key 0 -1") == [b"element"] * size
+
+
+async def test_a_container_that_spans_several_proposals_is_stored_whole(leader, monkeypatch):
+    monkeypatch.setattr(encoder, "INLINE_CONTAINER_BYTES_MAX", 0)
+    monkeypatch.setattr(encoder, "CONTAINER_OPS_MAX", 2)
+    await leader.query("RPUSH key a b c d e")
+    await leader.flush()
+    assert leader.space.evict(b"key")
+    assert await leader.query("LRANGE key 0 -1") == b"a b c d e".split()
