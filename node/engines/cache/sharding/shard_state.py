@@ -427,7 +427,8 @@ class ShardState:
     def _export_keys(self, splits_all_types: bool) -> Iterator[ExportedKey]:
         """Yield the keys of all databases for the next leader."""
         for db, space in list(self.spaces.items()):
-            uncommitted = space.uncommitted_keys()
+            # Any other key can leave memory between two pages, once its flush has ended. That is no deletion.
+            deleted = {key for key in space.uncommitted_keys() if key not in space.data}
             for key in space.start_handover():
                 if self.spaces.get(db) is not space:  # It was reset between two pages. Its keys were not deleted.
                     break
@@ -437,7 +438,7 @@ class ShardState:
                 if value is not None:
                     for part in pack_in_parts(value, splits_all_types=splits_all_types):
                         yield ExportedKey(db, key, expiry_ms, part, tags)
-                elif key in uncommitted:  # The next leader must write the deletion back.
+                elif key in deleted:  # The next leader must write the deletion back.
                     yield ExportedKey(db, key, expiry_ms, None, tags)
 
     def import_page(self, page: bytes) -> int:

@@ -114,3 +114,18 @@ async def test_a_container_that_spans_several_proposals_is_stored_whole(leader, 
     await leader.flush()
     assert leader.space.evict(b"key")
     assert await leader.query("LRANGE key 0 -1") == b"a b c d e".split()
+
+
+@pytest.mark.parametrize("stored", [b"1", b"newer"], ids=["evicted", "overwritten in the store"])
+async def test_a_key_that_leaves_memory_during_a_handover_is_not_handed_over_as_deleted(leader, stored):
+    await leader.query("MSET a 1 b 1")
+    leader.space.flush()
+    exported = leader.export()
+    assert next(exported) == (b"a", b"1")
+    await leader.flush()
+    if stored == b"newer":
+        await leader.world.put(b"users/b", stored)
+    else:
+        assert leader.space.evict(b"b")
+    assert (await leader.world.get(b"users/b")).value == stored
+    assert not list(exported)
