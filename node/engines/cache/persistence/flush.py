@@ -82,8 +82,14 @@ class Flush:
         self.proposal_by_key: dict[bytes, Proposal] = {}
         self.held_replies: list[tuple[PendingReply, bytes]] = []
         """Each pending reply, with the content that it gets when all proposals are committed."""
+        self.later_writes: list[tuple[bytes, Proposal]] = []
+        """The writes of key-value clients to its keys that were proposed while it was in flight."""
         self._turn = 0
         self._replies_of_turn: dict[bytes, PendingReply] = {}
+
+    def superseded_keys(self) -> set[bytes]:
+        """Return the keys that have a later write in the log, which the next leader may commit."""
+        return {key for key, proposal in self.later_writes if proposal.index}
 
     def hold_reply(self, reply: bytes, turn: int) -> PendingReply:
         """Return a pending reply that is set to `reply` after the commit.

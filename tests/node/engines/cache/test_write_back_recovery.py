@@ -1,5 +1,6 @@
 """A write-back database stores or hands over what it has acknowledged, and reports what it loses."""
 
+import asyncio
 from collections import deque
 from unittest.mock import patch
 
@@ -10,9 +11,10 @@ from tenfold.client.cache import Settings
 from tenfold.cluster.errors import Code
 from tenfold.node.engines.cache.memory.values import unpack
 from tenfold.node.engines.cache.persistence import encoder, keyspace
-from tenfold.node.engines.cache.persistence.flush import PROPOSAL_OPS_MAX
+from tenfold.node.engines.cache.persistence.flush import PROPOSAL_OPS_MAX, build_proposal
 from tenfold.node.engines.cache.reply import Context
 from tenfold.node.engines.cache.sharding import shard_state
+from tenfold.node.replication.tickets import Latch
 from tests.client.cache.cache_world import BOUND, CacheWorld
 
 pytestmark = pytest.mark.virtual_time
@@ -129,3 +131,34 @@ async def test_a_key_that_leaves_memory_during_a_handover_is_not_handed_over_as_
         assert leader.space.evict(b"b")
     assert (await leader.world.get(b"users/b")).value == stored
     assert not list(exported)
+
+
+@pytest.mark.parametrize("nodes", [3])
+async def test_a_handover_does_not_undo_a_later_put_that_the_old_leader_has_replicated(leader):
+    """The old leader hears no acknowledgement, so it does not know that its flush and the put will be committed."""
+    world = leader.world
+    old = leader.engine.env.node_id
+    kv = (await world.connect("ann")).kv
+    await kv.put("users/key", "stored")
+    await leader.query("MSET key older other kept")
+    for name in sorted(world.nodes.keys() - {old}):
+        world.network.block(name, old)
+    putting = asyncio.ensure_future(kv.put("users/key", "newer"))
+    engine = world.servers[(await world.wait_for_leader(excluding=old)).config.node].engine
+    world.network.heal()
+    await putting
+    await Leader(world, engine, await engine.leases.wait_for_lease(1)).flush()
+    assert (await kv.get("users/key")).value == b"newer"
+    assert (await kv.get("users/other")).value == b"kept"
+
+
+@pytest.mark.parametrize("nodes", [3])
+async def test_a_leader_that_has_not_stepped_down_yet_hands_over_no_key_with_a_later_put_in_its_log(leader):
+    await leader.query("MSET key older other kept")
+    leader.world.partition(leader.engine.env.node_id)
+    put = build_proposal(Latch(), {b"users/key": b"newer"})
+    leader.state.replica.propose(put)
+    await leader.world.until(lambda: put.index, "the put is in the log")
+    assert leader.space.flushes_in_flight
+    assert dict(leader.export()) == {b"other": b"kept"}
+    assert leader.space.pool.removals["unwritten"] == 1
