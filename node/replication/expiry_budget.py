@@ -25,7 +25,8 @@ FULL_PULSE = 0
 """The size of a pulse that only the limits restrict, like those of earlier releases."""
 
 FIRST_BUDGET = 0.25
-TIME_SHARE_MAX = 0.4
+TIME_SHARE_MAX = 0.2
+"""All replicas expire together, and on a laptop they share a few cores, which must keep time for other writes."""
 SAMPLE_S = 0.1
 GROWTH_MAX = 1.5
 

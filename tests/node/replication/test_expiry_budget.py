@@ -75,7 +75,7 @@ async def test_a_slow_node_keeps_most_of_its_time_for_other_work(monkeypatch):
     monkeypatch.setattr(Applier, "_apply_pulse", apply_slowly)
     async with ClusterWorld(nodes=1, limits=LIMITS) as world, world.client() as client:
         sizes = await expire_keys(world, client, 10 * FULL)
-    assert 0.3 < median(sizes) * key_s / TICK_S < 0.5
+    assert 0.15 < median(sizes) * key_s / TICK_S < 0.25
 
 
 async def test_pulses_have_no_size_while_a_node_would_ignore_it(monkeypatch):
