@@ -66,9 +66,10 @@ def describe_preceding_faults(faults: Sequence[FaultPeriod], since_ns: int | Non
         return f"{seen}. The last fault before that was {_list(earlier[-1:])}."
     between = _between(faults, since_ns, seen_ns)
     if not between:
-        return f"{seen}, with no fault since {_time(since_ns)}. The last one before was {_list(earlier[-1:])}."
+        return f"{seen}, with no node fault since {_time(since_ns)}. The last one before was {_list(earlier[-1:])}."
     if len(between) == 1:
-        return f"{seen}, after {_list(between)}, the only fault since {_time(min(since_ns, between[0].start_ns))}."
+        start = _time(min(since_ns, between[0].start_ns))
+        return f"{seen}, after {_list(between)}, the only node fault since {start}."
     return f"{seen}, after {len(between)} faults: {_list(between)}."
 
 

@@ -171,7 +171,7 @@ class FailedSequence:
         writes = dict.fromkeys(self._steps[index].operation for index in range(match + 1, last) if self._calls[index])
         faults = "; ".join(map(str, self._faults_between(match, last)))
         yield (
-            f"# both still agreed on this at {shown_s(self._began_ns(match)):.1f} s; "
+            f"# the same check last passed at {shown_s(self._began_ns(match)):.1f} s; "
             f"steps since: {', '.join(writes) or 'none'}; faults since: {faults or 'none'}"
         )
 

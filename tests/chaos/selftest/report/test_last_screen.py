@@ -57,7 +57,7 @@ def test_a_loss_names_its_calls_and_only_the_faults_of_nodes_between_them():
     assert (
         "    1. at 3.0 s: put('k', 'b') -> version 2\n"
         "    2. at 9.0 s: final get('k') -> 'a', version 1\n"
-        "    Seen at 9.0 s, after the kill of n1 at 5.5 s, the only fault since 2.0 s.\n"
+        "    Seen at 9.0 s, after the kill of n1 at 5.5 s, the only node fault since 2.0 s.\n"
     ) in screen.partition("kv-durable was violated")[2]
 
 
@@ -125,8 +125,8 @@ def test_every_service_gets_an_explanation_however_many_guarantees_fail():
     [
         (1, 2, "before any fault of a node."),
         (1, 25, "after 2 faults: the kill of n1 at 10.0 s; the pause of n2 at 20.0 s."),
-        (13, 19, "after the kill of n1 at 10.0 s, the only fault since 10.0 s."),
-        (15, 19, "with no fault since 15.0 s. The last one before was the kill of n1 at 10.0 s."),
+        (13, 19, "after the kill of n1 at 10.0 s, the only node fault since 10.0 s."),
+        (15, 19, "with no node fault since 15.0 s. The last one before was the kill of n1 at 10.0 s."),
         (None, 25, "The last fault before that was the pause of n2 at 20.0 s."),
     ],
 )
