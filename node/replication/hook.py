@@ -13,6 +13,10 @@ class ReplicaHook:
 
     __slots__ = ()
 
+    def prepare_for(self, proposal: Proposal) -> str:
+        """Queue whatever must precede a proposal. Return why the proposal must be refused for now, or ""."""
+        return ""
+
     def on_proposal(self, proposal: Proposal) -> None:
         """Handle a proposal just before it is queued."""
 

@@ -82,10 +82,19 @@ class Flush:
         self.proposal_by_key: dict[bytes, Proposal] = {}
         self.held_replies: list[tuple[PendingReply, bytes]] = []
         """Each pending reply, with the content that it gets when all proposals are committed."""
+        self.late_heads: set[Proposal] = set()
+        """The proposals that are queued only after the rows of their large containers have been committed."""
         self.later_writes: list[tuple[bytes, Proposal]] = []
         """The writes of key-value clients to its keys that were proposed while it was in flight."""
         self._turn = 0
         self._replies_of_turn: dict[bytes, PendingReply] = {}
+
+    def is_delayed(self, key: bytes) -> bool:
+        """Return whether this flush has a write of the key that a new proposal could overtake."""
+        proposal = self.proposal_by_key.get(key)
+        if proposal is None or proposal.index:
+            return False
+        return proposal.outcome is not None or proposal in self.late_heads
 
     def superseded_keys(self) -> set[bytes]:
         """Return the keys that have a later write in the log, which the next leader may commit."""

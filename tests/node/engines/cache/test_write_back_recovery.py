@@ -162,3 +162,23 @@ async def test_a_leader_that_has_not_stepped_down_yet_hands_over_no_key_with_a_l
     assert leader.space.flushes_in_flight
     assert dict(leader.export()) == {b"other": b"kept"}
     assert leader.space.pool.removals["unwritten"] == 1
+
+
+async def test_a_refused_flush_is_not_repeated_over_a_later_put(leader):
+    kv = (await leader.world.connect("ann")).kv
+    await leader.query("SET key older")
+    refusals = iter([True])
+    with leader.rejecting_proposals(when=lambda _: next(refusals, False)):
+        await kv.put("users/key", "newer")
+    await leader.flush()
+    assert (await kv.get("users/key")).value == b"newer"
+    assert await leader.query("GET key") == b"newer"
+
+
+async def test_a_large_container_is_not_stored_over_a_later_put(leader):
+    kv = (await leader.world.connect("ann")).kv
+    await leader.query("RPUSH key" + " element" * (PROPOSAL_OPS_MAX + 1))
+    await kv.put("users/key", "newer")
+    await leader.flush()
+    assert (await kv.get("users/key")).value == b"newer"
+    assert await leader.query("GET key") == b"newer"
