@@ -223,7 +223,7 @@ def test_a_log_stays_suspect_if_the_record_of_that_is_damaged(written):
     log, _ = drive(open_log(medium.attach()))
     log.release({})
     (name,) = medium.attach().list("log")
-    (mark,) = [place for place in places_of(medium.attach(), f"log/{name}") if place.record == RecordKind.SUSPECT]
+    (mark,) = [span for span in places_of(medium.attach(), f"log/{name}") if span.record == RecordKind.SUSPECT]
     medium.flip(mark.path, 8 * (mark.offset + RECORD_BYTES))
     log, _ = drive(open_log(medium.attach()))
     assert "a mark is damaged" in log.begin(4, 41, VOTERS, fresh=False)
