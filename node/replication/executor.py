@@ -141,9 +141,13 @@ class LeaderExecutor:
             for proposal in proposals:
                 self._in_flight.discard((proposal.request.session, proposal.request.sequence))
 
+    def queued(self) -> list[Proposal]:
+        """Return the proposals that wait to be run."""
+        return list(chain.from_iterable(self._queues.values()))
+
     def take_queued(self) -> list[Proposal]:
         """Remove and return all queued proposals."""
-        proposals = list(chain.from_iterable(self._queues.values()))
+        proposals = self.queued()
         self._queues = {}
         return proposals
 

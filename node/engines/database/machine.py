@@ -227,7 +227,7 @@ class SqlMachine:
             return answer
         if request.wait_ms:
             return self._start_long_poll(request, view, now_ms)
-        return self._read(view, lambda application: application.query(request, now_ms))
+        return self.read(view, lambda application: application.query(request, now_ms))
 
     def _start_long_poll(self, request: TxnQuery, view: ReadView, now_ms: int) -> asyncio.Future[TxnAnswer]:
         """Queue a query until its store has something for it, or its waiting time is over.
@@ -242,7 +242,7 @@ class SqlMachine:
             return self._count_available(view, request, waiter_count)
 
         def answer() -> TxnAnswer:
-            return self._read(view, lambda application: application.query(request, self._estimate_shard_time_ms()))
+            return self.read(view, lambda application: application.query(request, self._estimate_shard_time_ms()))
 
         key = request.op.layer, request.op.key
         return self._long_polls.join(key, request.wait_ms / 1000, count_available, answer)
@@ -260,7 +260,7 @@ class SqlMachine:
 
         leader = self._leader
         if leader is None or leader.connection is None:
-            return self._read(view, count)
+            return self.read(view, count)
         try:
             leader.connection.limit_time(TIME_LIMIT_S)
             return count(leader.connection.application)
@@ -277,7 +277,7 @@ class SqlMachine:
         """Return roughly the timestamp that the next log entry would get."""
         return self._last_shard_time_ms + int((self._now() - self._last_shard_time_at) * 1000)
 
-    def _read(self, view: ReadView, read: Callable[[Application], T]) -> T:
+    def read(self, view: ReadView, read: Callable[[Application], T]) -> T:
         """Call `read` on the applied state. It returns before the next delta is applied, so it needs no snapshot."""
 
         def read_and_release() -> T:

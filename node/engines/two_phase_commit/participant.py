@@ -189,6 +189,10 @@ WITHOUT ROWID;
             )
         return TxnResult(results=results)
 
+    def prepared_ops(self, txn_id: bytes) -> Sequence[TxnOp]:
+        """Return the operations of a transaction's intent, or none if it has been resolved."""
+        return Txn.FromString(self.sql("SELECT ops FROM intent WHERE id=?", (txn_id,)).get or b"").ops
+
     def _resolve_intent(self, txn: Txn, now_ms: int) -> TxnResult:
         """Delete an intent and its locks, and apply its operations if the transaction committed. Idempotent."""
         row = self.sql("SELECT time_ms, ops, home FROM intent WHERE id=?", (txn.id,)).fetchone()

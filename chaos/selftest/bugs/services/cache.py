@@ -19,7 +19,7 @@ from tenfold.node.engines.cache.persistence.keyspace import PersistedKeyspace
 from tenfold.node.engines.cache.sharding.handover import Handover
 
 ORIGINAL_FLUSH = PersistedKeyspace.flush
-ORIGINAL_INVALIDATE = PersistedKeyspace._invalidate_if_stale
+ORIGINAL_INVALIDATE = PersistedKeyspace.invalidate_if_stale
 ORIGINAL_RUN_TRANSACTION = Database._run_transaction
 ORIGINAL_VOLATILE_PUT = Keyspace.put
 ORIGINAL_PUT = DurableKeyspace.put
@@ -65,7 +65,7 @@ def cache_outlives_ttl(keyspace: Keyspace, key: bytes, value: Value, expiry_ms: 
     ORIGINAL_VOLATILE_PUT(keyspace, key, value, expiry_ms and expiry_ms + 3_600_000)
 
 
-@plant_in_cache(PersistedKeyspace, "_invalidate_if_stale")
+@plant_in_cache(PersistedKeyspace, "invalidate_if_stale")
 def cache_keeps_stale_copies(keyspace: PersistedKeyspace, key: bytes, index: int) -> None:
     """A write to the key-value store does not invalidate the cached copy."""
 
@@ -93,10 +93,10 @@ def cache_never_writes_back(keyspace: PersistedKeyspace) -> None:
         ORIGINAL_FLUSH(keyspace)
 
 
-@plant(PersistedKeyspace, "_invalidate_if_stale", workload="cache")
+@plant(PersistedKeyspace, "invalidate_if_stale", workload="cache")
 def cache_invalidation_race(keyspace: PersistedKeyspace, key: bytes, index: int) -> None:
     """A write to the store leaves the cached copy if an earlier write of the cache is in flight."""
-    if keyspace._latest_flush_of([key]) is None:
+    if keyspace.latest_flush_of([key]) is None:
         ORIGINAL_INVALIDATE(keyspace, key, index)
 
 

@@ -7,7 +7,7 @@ store is called a name here, to distinguish it from a Redis key.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 
 from tenfold.cluster.formats.kv_puts import encode_puts
@@ -16,7 +16,6 @@ from tenfold.node.engines.cache.reply import PendingReply
 from tenfold.node.replication.tickets import Latch, Proposal
 from tenfold.proto.gen import entry_pb2
 from tenfold.proto.gen.kv_pb2 import KvCommand, KvOp
-from tenfold.proto.gen.txn_pb2 import TxnCommand
 
 PROPOSAL_OPS_MAX = 1000
 """A proposal ends after the key with which it reaches this many operations."""
@@ -48,13 +47,6 @@ def _as_operation(name: bytes, write: Write) -> KvOp:
     if isinstance(write, bytes):
         return KvOp(key=name, value=write)
     return write
-
-
-def written_names(proposal: Proposal) -> Iterable[bytes]:
-    """Return the keys of the store that a proposal may write, also as a part of a transaction across services."""
-    if isinstance(proposal.command, TxnCommand):
-        return [op.key for step in proposal.command.ops for op in step.ops if op.layer == "kv"]
-    return proposal.writes or ()
 
 
 def has_failed(proposal: Proposal) -> bool:

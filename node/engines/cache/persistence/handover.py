@@ -20,7 +20,7 @@ Limitation: deleting a key that is not in the store changes nothing there, so it
 from __future__ import annotations
 
 import asyncio
-from itertools import chain, islice
+from itertools import islice
 
 from tenfold.cluster.limits import MIB
 from tenfold.node.engines.cache.memory.scratch import scratch_keyspace
@@ -83,7 +83,7 @@ class InheritedWrites:
                 self._discard_possibly_deleted_keys()
                 checked_index = replica.applier.feed.floor
             checked_index = self._discard_keys_written_after(checked_index)
-            in_flight = self._keys_in_flight() if self._space.memory.monotonic() < in_flight_deadline else set()
+            in_flight = self._space.busy_keys if self._space.memory.monotonic() < in_flight_deadline else ()
             ready_keys = list(islice((key for key in self._keys if key not in in_flight), KEYS_PER_TURN))
             for key in ready_keys:
                 self._adopt_key(key, source_index)
@@ -115,14 +115,6 @@ class InheritedWrites:
                 if event_message(event_index, name, event).kind != KvEvent.EXPIRE:
                     self.discard(name.removeprefix(prefix))
         return index
-
-    def _keys_in_flight(self) -> set[bytes]:
-        """Return the database's keys that a proposal may still write."""
-        proposals = self._replica.proposals
-        prefix = self._space.store_prefix
-        unresolved = chain(proposals.queued, *proposals.in_log.values())
-        names = chain.from_iterable(proposal.writes or () for proposal in unresolved)
-        return {name.removeprefix(prefix) for name in names if name.startswith(prefix)}
 
     def _adopt_key(self, key: bytes, source_index: int) -> None:
         """Write or delete one key in the keyspace, unless its stored value was written after `source_index`.

@@ -9,7 +9,7 @@ from msgspec import msgpack
 
 from tenfold.client.cache import Settings
 from tenfold.node.engines.cache.memory.values import pack
-from tenfold.node.engines.cache.persistence.handover import IN_FLIGHT_WAIT_S, InheritedWrites
+from tenfold.node.engines.cache.persistence.handover import IN_FLIGHT_WAIT_S
 from tests.client.cache.cache_world import BOUND, CacheWorld
 
 pytestmark = pytest.mark.virtual_time
@@ -65,9 +65,9 @@ async def test_a_put_that_the_change_feed_has_dropped_is_not_undone(monkeypatch)
         assert await adopt_and_read_store(world, state) == b"newer"
 
 
-async def test_writes_that_stay_in_flight_delay_the_adoption_only_for_a_while(monkeypatch):
-    monkeypatch.setattr(InheritedWrites, "_keys_in_flight", lambda self: {b"key"})
+async def test_writes_that_stay_in_flight_delay_the_adoption_only_for_a_while():
     async with new_leader(b"inherited") as (world, state):
+        state.space(BOUND).mark_busy([b"key"])
         began_at = world.loop.time()
         assert await asyncio.wait_for(adopt_and_read_store(world, state), 2 * IN_FLIGHT_WAIT_S) == b"inherited"
         assert world.loop.time() - began_at >= IN_FLIGHT_WAIT_S

@@ -2,55 +2,16 @@
 
 import asyncio
 from collections import deque
-from unittest.mock import patch
 
 import pytest
-from msgspec import msgpack
 
-from tenfold.client.cache import Settings
-from tenfold.cluster.errors import Code
-from tenfold.node.engines.cache.memory.values import unpack
-from tenfold.node.engines.cache.persistence import encoder, keyspace
+from tenfold.node.engines.cache.persistence import encoder
 from tenfold.node.engines.cache.persistence.flush import PROPOSAL_OPS_MAX, build_proposal
-from tenfold.node.engines.cache.reply import Context
-from tenfold.node.engines.cache.sharding import shard_state
 from tenfold.node.replication.tickets import Latch
-from tests.client.cache.cache_world import BOUND, CacheWorld
+from tests.client.cache.cache_world import BOUND
+from tests.node.engines.cache.bound_leader import Leader, bound_leader
 
 pytestmark = pytest.mark.virtual_time
-
-
-class Leader:
-    """The leader of a write-back database that flushes only on request, and hands over one key per page."""
-
-    def __init__(self, world, engine, state):
-        self.world = world
-        self.engine = engine
-        self.state = state
-        self.space = state.space(BOUND)
-
-    async def query(self, command):
-        return await self.engine.router.query(Context(db=BOUND), command.encode().split())
-
-    async def flush(self):
-        self.space.flush()
-        await self.world.until(lambda: not self.space.flushes_in_flight, "the flush has ended")
-
-    def rejecting_proposals(self, when=lambda proposal: True):
-        propose = self.space._propose
-        return patch.object(
-            self.space,
-            "_propose",
-            lambda proposal: proposal.fail(Code.OVERLOADED) if when(proposal) else propose(proposal),
-        )
-
-    def export(self):
-        """Yield the keys and values for the next leader. A deletion has the value None."""
-        cursor = shard_state.NO_CURSOR
-        while not self.state.handed_over:
-            cursor, entries = msgpack.decode(self.state.export_page(cursor, splits_all_types=True))
-            for _db, key, _expiry_ms, packed in entries:
-                yield key, packed and unpack(packed)
 
 
 @pytest.fixture
@@ -60,13 +21,9 @@ def nodes():
 
 @pytest.fixture
 async def leader(nodes):
-    async with CacheWorld(nodes=nodes) as world:
-        await world.start_engines()
-        for server in world.servers.values():
-            server.engine.env.settings[BOUND] = Settings(write="back", store="users/")
-        engine = world.servers[(await world.wait_for_leader()).config.node].engine
-        with patch.object(keyspace, "WRITE_BACK_DELAY_S", 3600), patch.object(shard_state, "PAGE_BYTES", 0):
-            yield Leader(world, engine, await engine.leases.wait_for_lease(1))
+    async with bound_leader(nodes=nodes) as leader:
+        assert leader.space.is_write_back
+        yield leader
 
 
 async def test_uncommitted_values_and_deletions_are_handed_over(leader):

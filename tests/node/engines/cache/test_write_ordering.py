@@ -1,0 +1,138 @@
+"""A bound database undoes no write that reaches the key-value store by another way."""
+
+import asyncio
+from functools import partial
+from unittest.mock import patch
+
+import pytest
+
+from tenfold.client.queue import write_key_op
+from tenfold.node.engines.background import commit_locally
+from tenfold.node.engines.cache.memory.values import pack
+from tenfold.node.engines.cache.persistence.flush import build_proposal
+from tenfold.node.engines.cache.persistence.handover import InheritedWrites
+from tenfold.node.replication.tickets import Latch, Proposal
+from tenfold.proto.gen.entry_pb2 import Request
+from tenfold.proto.gen.txn_pb2 import Txn, TxnCommand
+from tests.client.cache.cache_world import BOUND
+from tests.node.engines.cache.bound_leader import bound_leader
+
+pytestmark = pytest.mark.virtual_time
+
+PUT = write_key_op("users/key", "100")
+
+
+@pytest.fixture(params=["through", "around", "back"])
+async def leader(request):
+    async with bound_leader(nodes=3, write=request.param) as leader:
+        yield leader
+
+
+async def run_step(leader, **fields):
+    await commit_locally(leader.state.replica, "txn", TxnCommand(ops=[Txn(**fields)]))
+
+
+async def put(leader):
+    proposal = build_proposal(Latch(), {b"users/key": b"100"})
+    leader.state.replica.propose(proposal)
+    await proposal.latch.future
+
+
+async def commit_at_once(leader):
+    await run_step(leader, step=Txn.RUN, ops=[PUT])
+
+
+async def commit_prepared(leader):
+    await run_step(leader, step=Txn.FINISH, id=b"prepared", committed=True)
+
+
+@pytest.fixture(params=[put, commit_at_once, commit_prepared])
+async def write_100(request, leader):
+    """Each way in which a write reaches the store."""
+    if request.param is commit_prepared:
+        await run_step(leader, step=Txn.PREPARE, id=b"prepared", home=1, ops=[PUT])
+    return partial(request.param, leader)
+
+
+async def stored_value(leader):
+    await leader.flush()
+    return (await leader.world.get(b"users/key")).value
+
+
+async def test_an_earlier_set_does_not_undo_the_write(leader, write_100):
+    await leader.query("SET key 1")
+    await write_100()
+    assert await leader.query("GET key") == await stored_value(leader) == b"100"
+
+
+@pytest.mark.parametrize("is_first_command", [False, True])
+async def test_an_increment_waits_for_the_write_in_flight(leader, write_100, is_first_command):
+    if not is_first_command:
+        await leader.query("GET key")
+    with leader.unable_to_commit():
+        writing = asyncio.create_task(write_100())
+        await leader.world.until(lambda: leader.state.replica.proposals.in_log, "the write is in the log")
+        assert (BOUND not in leader.state.spaces) == is_first_command
+        incrementing = asyncio.create_task(leader.query("INCR key"))
+        await leader.world.advance_time(0.01)
+    await writing
+    assert await incrementing == 101
+    assert await stored_value(leader) == b"101"
+
+
+async def test_an_increment_waits_for_a_write_in_the_log_whose_call_has_timed_out(leader):
+    await leader.query("GET key")
+    proposal = build_proposal(Latch(), {b"users/key": b"100"})
+    with leader.unable_to_commit():
+        leader.state.replica.propose(proposal)
+        await leader.world.until(lambda: proposal.index, "the write is in the log")
+        proposal.expire()
+        incrementing = asyncio.create_task(leader.query("INCR key"))
+        await leader.world.advance_time(0.01)
+    assert await incrementing == 101
+    assert not leader.space.busy_keys
+
+
+@pytest.mark.parametrize(("expires", "expected"), [(False, 101), (True, 1)])
+async def test_a_queued_transaction_whose_call_has_ended_holds_its_key_until_it_runs_or_expires(
+    leader, expires, expected
+):
+    await leader.query("GET key")
+    replica = leader.state.replica
+    proposal = Proposal(Latch(), Request(capability="txn"), TxnCommand(ops=[Txn(ops=[PUT])]), writes=None)
+    proposal.runs_on_leader = True
+    with patch.object(type(replica.executor), "is_backlogged", True):
+        replica.propose(proposal)
+        proposal.latch.future.cancel()
+        incrementing = asyncio.create_task(leader.query("INCR key"))
+        await leader.world.advance_time(0.01)
+        assert not incrementing.done()
+        if expires:
+            proposal.expire()
+    replica.mark_dirty()
+    assert await incrementing == expected
+
+
+@pytest.mark.parametrize("leader", ["back"], indirect=True)
+async def test_an_inherited_write_does_not_undo_the_write_in_flight(leader, write_100):
+    inherited = InheritedWrites(leader.space, leader.state.replica)
+    inherited.add(b"key", None, pack(b"1"), [])
+    writing = asyncio.create_task(write_100())
+    await asyncio.sleep(0)
+    await inherited.adopt(leader.state.term - 1)
+    await writing
+    assert await stored_value(leader) == b"100"
+
+
+@pytest.mark.parametrize("value", [b"newer", None])
+async def test_a_clients_transaction_across_shards_replaces_what_write_back_has_acknowledged(value):
+    keys = "abcdef"
+    async with bound_leader(nodes=1, shards=3) as leader:
+        assert len({leader.engine.env.shard_of_key(BOUND, key.encode()) for key in keys}) > 1
+        client = await leader.world.connect("ann")
+        for key in keys:
+            await leader.query(f"SET {key} older")
+        async with client.transaction() as transaction:
+            for key in keys:
+                await (transaction.put(f"users/{key}", value) if value else transaction.delete(f"users/{key}"))
+        assert [await leader.query(f"GET {key}") for key in keys] == [value] * len(keys)
