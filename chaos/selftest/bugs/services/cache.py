@@ -16,7 +16,9 @@ from tenfold.node.engines.cache.memory.keyspace import Keyspace
 from tenfold.node.engines.cache.memory.load_leases import LoadLeases
 from tenfold.node.engines.cache.memory.values import Value
 from tenfold.node.engines.cache.persistence.keyspace import PersistedKeyspace
+from tenfold.node.engines.cache.persistence.ordering import WriteOrdering
 from tenfold.node.engines.cache.sharding.handover import Handover
+from tenfold.proto.gen.txn_pb2 import Txn, TxnOp
 
 ORIGINAL_FLUSH = PersistedKeyspace.flush
 ORIGINAL_INVALIDATE = PersistedKeyspace.invalidate_if_stale
@@ -98,6 +100,12 @@ def cache_invalidation_race(keyspace: PersistedKeyspace, key: bytes, index: int)
     """A write to the store leaves the cached copy if an earlier write of the cache is in flight."""
     if keyspace.latest_flush_of([key]) is None:
         ORIGINAL_INVALIDATE(keyspace, key, index)
+
+
+@plant(WriteOrdering, "_applied_by", workload="cache")
+def cache_overlooks_transactions(ordering: WriteOrdering, step: Txn) -> list[TxnOp]:
+    """A write-back database stores its earlier value over the write of a transaction."""
+    return []
 
 
 @plant(Handover, "_term_before_unserved", workload="cache", faults="succession")

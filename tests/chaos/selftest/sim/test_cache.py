@@ -62,6 +62,11 @@ def test_seeds_find_a_missed_invalidation():
 
 
 @pytest.mark.extended
+def test_seeds_find_a_transaction_that_write_back_undoes():
+    find_bug("cache-overlooks-transactions", 10.0, range(1, 33), because="back/")
+
+
+@pytest.mark.extended
 def test_seeds_find_values_that_return():
     find_bug("cache-values-return", 120.0, range(2, 18), faults="usual,succession", because="none/")
 

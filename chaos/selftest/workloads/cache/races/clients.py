@@ -35,6 +35,7 @@ from tenfold.chaos.selftest.workloads.cache.races.databases import (
     STORE_DELETE,
     STORE_GET,
     STORE_PUT,
+    STORE_WRITES,
     WRITE_BACK_S_MAX,
     Database,
 )
@@ -53,6 +54,8 @@ OPERATIONS_PER_ROUND = 6
 DELETE_SHARE = 0.15
 STORE_SHARE = 0.7
 """The share of a bound database's rounds in which one writer uses the store."""
+TRANSACTION_SHARE = 0.3
+"""The share of the writes to the store that are transactions, which reach the log by another way."""
 NATIVE_SHARE = 0.5
 """The share of rounds in which a writer uses the native protocol."""
 RECONNECT_SHARE = 0.1
@@ -168,6 +171,7 @@ class _Lane:
         second = CACHE_PUT
         if uses_store:
             second = STORE_DELETE if rng.random() < DELETE_SHARE else STORE_PUT
+            self._second.uses_transaction = rng.random() < TRANSACTION_SHARE
         await run_together(
             [self._write(self._first, first, key), self._write(self._second, second, key, rng.choice(HEAD_STARTS_S))]
         )
@@ -229,6 +233,8 @@ class _Caller:
     ) -> None:
         self.is_native = False
         """Whether it replaces each Redis operation with the native one."""
+        self.uses_transaction = False
+        """Whether it writes to the store in a transaction."""
         self._deadline_s = deadline_s
         self._process = LogicalProcess(owner)
         self._client = client
@@ -262,6 +268,9 @@ class _Caller:
             await cache.put(key, value, db=db, deadline_s=self._deadline_s)
         elif f == NATIVE_DELETE:
             await cache.delete(key, db=db, deadline_s=self._deadline_s)
+        elif f in STORE_WRITES and self.uses_transaction:
+            async with self._client.transaction(deadline_s=self._deadline_s) as transaction:
+                await (transaction.put(stored_key, value) if f == STORE_PUT else transaction.delete(stored_key))
         elif f == STORE_PUT:
             await kv.put(stored_key, value, deadline_s=self._deadline_s)
         elif f == STORE_DELETE:
