@@ -7,12 +7,16 @@ it. Neither side may overwrite a value that it has not seen:
 2. The keys are then *busy* until the write is applied or can no longer be, and later Redis writes to them wait.
 3. When the store's change feed reports the write, the keys leave memory.
 
+Scripts, commands across nodes and commands on a thread read a key long before they write it. An external write to that
+key is refused in the meantime, and its client retries.
+
 A key of the store is called a name here, to distinguish it from a Redis key.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from typing import Protocol, cast
 
@@ -40,7 +44,9 @@ ServiceChanges = tuple[str, Changes]
 class OrderedKeyspace(Protocol):
     """The part of `PersistedKeyspace` that the ordering uses."""
 
+    db: int
     store_prefix: bytes
+    busy_keys: Counter[bytes]
     is_write_back: bool
     dirty: dict[bytes, None]
     flushes_in_flight: list[Flush]
@@ -60,9 +66,13 @@ class OrderedKeyspace(Protocol):
 class WriteOrdering(ReplicaHook):
     """Follows the proposals and the applied changes of a shard's leader, for one keyspace."""
 
-    def __init__(self, space: OrderedKeyspace, replica: Replica) -> None:
+    def __init__(self, space: OrderedKeyspace, replica: Replica, locks: Collection[tuple[int, bytes]]) -> None:
+        """`locks` always holds the locked keys of the shard, each with its database."""
         self._space = space
         self._replica = replica
+        self._locks = locks
+        self._external_writes: Counter[bytes] = Counter()
+        """The part of the keyspace's `busy_keys` that external writes account for."""
         self._is_proposing = False  # True only within `propose_own`.
         self._abandoned: dict[Proposal, list[bytes]] = {}
         """The external writes that may still be applied although their calls have ended, with their busy keys."""
@@ -77,7 +87,7 @@ class WriteOrdering(ReplicaHook):
             self._replica.applier.feed.listeners.remove(self._on_applied)
             self._replica.hooks.remove(self)
         while self._abandoned:
-            self._space.release_busy_keys(self._abandoned.popitem()[1])
+            self._release(self._abandoned.popitem()[1])
 
     def propose_own(self, proposal: Proposal) -> None:
         """Submit a proposal of the keyspace, so that it is not taken for an external write."""
@@ -100,14 +110,19 @@ class WriteOrdering(ReplicaHook):
         queue before it runs one.
         """
         space = self._space
-        if self._is_proposing or not (space.dirty or space.flushes_in_flight):
+        if self._is_proposing or not (space.dirty or space.flushes_in_flight or space.busy_keys or self._locks):
             return ""
         keys = self._keys_written_by(proposal)
         if not space.dirty.keys().isdisjoint(keys):
             space.flush()
         if space.is_write_back and any(flush.is_delayed(key) for flush in space.flushes_in_flight for key in keys):
             return "the cache is still storing an earlier write of the same key"
+        if any(map(self._is_held_by_command, keys)):
+            return "a script or a long command of the cache is using the same key"
         return ""
+
+    def _is_held_by_command(self, key: bytes) -> bool:
+        return (self._space.db, key) in self._locks or self._space.busy_keys[key] > self._external_writes[key]
 
     def on_proposal(self, proposal: Proposal) -> None:
         """Before an external write is queued, make later commands on its keys wait."""
@@ -120,6 +135,7 @@ class WriteOrdering(ReplicaHook):
                 if (flush := space.latest_flush_of([key])) is not None:
                     flush.later_writes.append((key, proposal))
         space.mark_busy(keys)
+        self._external_writes.update(keys)
         proposal.latch.future.add_done_callback(lambda _: self._release_if_settled(proposal, keys))
 
     def on_stepped(self, ready: Ready | None) -> None:
@@ -142,7 +158,11 @@ class WriteOrdering(ReplicaHook):
         if may_be_applied and self in self._replica.hooks:
             self._abandoned[proposal] = keys
         else:
-            self._space.release_busy_keys(keys)
+            self._release(keys)
+
+    def _release(self, keys: list[bytes]) -> None:
+        self._external_writes -= Counter(keys)
+        self._space.release_busy_keys(keys)
 
     def _keys_written_by(self, proposal: Proposal) -> list[bytes]:
         """Return the keys of the keyspace that a proposal may write."""

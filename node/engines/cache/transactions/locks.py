@@ -109,19 +109,17 @@ async def wait_for_leases(engine: CacheEngine, context: Context, keys: Collectio
             return local_keys
 
 
-async def wait_until_unlocked(
-    engine: CacheEngine, context: Context, keys: Collection[bytes], *, write: bool = False
-) -> LocalKeys:
+async def wait_until_unlocked(engine: CacheEngine, context: Context, keys: Collection[bytes]) -> LocalKeys:
     """Wait until this node may serve all the keys and no other client has locked any. Return their shards' states.
 
-    With `write`, also wait while a key is being written to the key-value store or read by a command on a thread.
+    This also waits while a key is being written to the key-value store or read by a command on a thread.
 
     Raises TRYAGAIN if another node leads one of them, and TimeoutError after DEADLINE_S.
     """
     async with asyncio.timeout(DEADLINE_S):
         while True:
             local_keys = await wait_for_leases(engine, context, keys)
-            conflict = find_conflict(context, local_keys, write=write)
+            conflict = find_conflict(context, local_keys, write=True)
             if conflict is None:
                 return local_keys
             await conflict.next_unlock()
@@ -130,7 +128,8 @@ async def wait_until_unlocked(
 async def on_lock(engine: CacheEngine, context: Context, *keys: bytes) -> bytes:
     """Handle `_LOCK`: lock keys of this node, and return those that the context's token did not hold already.
 
-    It waits until no other client has locked any of them. The locks are released after `LOCK_TTL_S` at the latest.
+    It waits until no other client has locked any of them or is writing them in the key-value store. The locks are
+    released after `LOCK_TTL_S` at the latest.
     """
     local_keys = await wait_until_unlocked(engine, context, keys)
     if (

@@ -99,7 +99,7 @@ async def on_exec(engine: CacheEngine, context: Context, payload: bytes) -> byte
     """
     watched_pairs, commands = msgpack.decode(payload)
     watched = dict(watched_pairs)
-    local_keys = await wait_until_unlocked(engine, context, _transaction_keys(commands, watched), write=True)
+    local_keys = await wait_until_unlocked(engine, context, _transaction_keys(commands, watched))
     # A keyspace is suspended while one of its commits has failed and others are still in flight.
     if any(state.space(context.db).suspended for state in local_keys.values()):
         raise RedisError("TRYAGAIN the shard's log is behind")

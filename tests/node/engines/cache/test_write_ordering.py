@@ -2,6 +2,7 @@
 
 import asyncio
 from functools import partial
+from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
@@ -11,6 +12,9 @@ from tenfold.node.engines.background import commit_locally
 from tenfold.node.engines.cache.memory.values import pack
 from tenfold.node.engines.cache.persistence.flush import build_proposal
 from tenfold.node.engines.cache.persistence.handover import InheritedWrites
+from tenfold.node.engines.cache.reply import Context
+from tenfold.node.engines.cache.sharding import executor, router
+from tenfold.node.engines.cache.transactions.locks import KeyLocks
 from tenfold.node.replication.tickets import Latch, Proposal
 from tenfold.proto.gen.entry_pb2 import Request
 from tenfold.proto.gen.txn_pb2 import Txn, TxnCommand
@@ -78,6 +82,69 @@ async def test_an_increment_waits_for_the_write_in_flight(leader, write_100, is_
     await writing
     assert await incrementing == 101
     assert await stored_value(leader) == b"101"
+
+
+async def test_a_read_of_the_expired_value_does_not_delete_the_write_in_flight(leader, write_100):
+    await leader.query("SET key 1 PX 100")
+    await leader.flush()
+    with leader.unable_to_commit():
+        writing = asyncio.create_task(write_100())
+        await leader.world.advance_time(0.15)
+        reading = asyncio.create_task(leader.query("GET key"))
+        await leader.world.advance_time(0.01)
+    await writing
+    assert await reading is None
+    assert await stored_value(leader) == b"100"
+
+
+async def increment_under_lock(leader, meanwhile=lambda: None):
+    """Read and then write the key, as a script does, or a command across nodes."""
+    async with KeyLocks(leader.engine, Context(db=BOUND), [b"key"]) as context:
+        value = int(await leader.engine.router.query(context, [b"GET", b"key"]) or 0)
+        result = meanwhile()
+        await leader.world.advance_time(0.1)
+        await leader.engine.router.query(context, [b"SET", b"key", b"%d" % (value + 1)])
+    return result
+
+
+async def test_a_lock_waits_for_the_write_in_flight(leader, write_100):
+    with leader.unable_to_commit():
+        writing = asyncio.create_task(write_100())
+        incrementing = asyncio.create_task(increment_under_lock(leader))
+        await leader.world.advance_time(0.01)
+    await asyncio.gather(writing, incrementing)
+    assert await stored_value(leader) == b"101"
+
+
+async def put_in_transaction(client, key, value):
+    async with client.transaction() as transaction:
+        await transaction.put(key, value)
+
+
+@pytest.mark.parametrize("put_key", [lambda client, *pair: client.kv.put(*pair), put_in_transaction])
+async def test_a_client_writes_a_locked_key_after_its_release(leader, put_key):
+    client = await leader.world.connect("ann")
+    writing = await increment_under_lock(leader, lambda: asyncio.ensure_future(put_key(client, "users/key", "100")))
+    await writing
+    assert await stored_value(leader) == b"100"
+
+
+async def test_a_command_on_a_thread_does_not_store_its_result_over_a_put(leader, monkeypatch):
+    kv = (await leader.world.connect("ann")).kv
+    writing = []
+
+    async def compute_slowly(compute):
+        writing.append(asyncio.ensure_future(kv.put("users/key", "100")))
+        await asyncio.sleep(0.1)
+        return compute()
+
+    await leader.query("SADD key a b")
+    with monkeypatch.context() as patched:
+        patched.setattr(router, "SLICE_ELEMENTS", 1)
+        patched.setattr(executor, "asyncio", SimpleNamespace(to_thread=compute_slowly))
+        assert await leader.query("SUNIONSTORE key key other") == 2
+    await writing[0]
+    assert await stored_value(leader) == b"100"
 
 
 async def test_an_increment_waits_for_a_write_in_the_log_whose_call_has_timed_out(leader):
