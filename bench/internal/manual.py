@@ -73,8 +73,8 @@ def _render_introduction(report: Document) -> str:
     return (
         f"These figures are from {machine['cpus']} cores, Python {machine['python']}, and a disk that syncs in "
         f"{report['disk_fsync_ms']:.2f} ms. The lowest and the highest round are in parentheses.\n"
-        f"Of {len(report['checks'])} commit latencies with injected delay, {within_count} were within {tolerance} of "
-        "the theoretical minimum plus the latency without delay."
+        "With an injected delay, a commit should take the theoretical minimum plus its latency without the delay. "
+        f"Of {len(report['checks'])} measurements, {within_count} were within {tolerance} of that."
     )
 
 
