@@ -38,6 +38,31 @@ async def test_messages_arrive_in_order(channel):
             await ended
 
 
+@pytest.mark.parametrize("server_stops", [False, True])
+async def test_a_write_that_waits_for_the_window_fails_when_its_stream_ends(server, channel, node, server_stops):
+    async def read_only_one(requests, context):
+        yield await anext(requests)
+        await asyncio.Event().wait()
+
+    node.frames = read_only_one
+    channel._open_local_stream = lambda *_: None
+    stream = channel.stream("Peer", "Frames")
+    await stream.write(Frame())
+    await stream.read()
+    blocked = set()
+    while not blocked:
+        write = asyncio.create_task(stream.write(Frame(padding=bytes(1 << 20))))
+        _, blocked = await asyncio.wait([write], timeout=0.2)
+    if server_stops:
+        await server.stop(0)
+    else:
+        stream.cancel()
+    with pytest.raises((ChannelBroken, TenfoldError)):
+        await write
+        while True:  # A write that the transport has accepted may still return.
+            await stream.write(Frame())
+
+
 async def test_an_error_of_the_handler_reaches_the_caller(channel, node):
     """This covers unary calls, reply streams, and both the reader and the writer of a stream."""
 

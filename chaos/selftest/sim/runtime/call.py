@@ -38,12 +38,22 @@ class Inbox:
     messages, and the writer is the task on the other side that sends them and may have to wait for flow control.
     """
 
-    __slots__ = ("ended", "error", "loop", "messages", "reader_waiter", "unread_bytes", "writer_waiter")
+    __slots__ = (
+        "ended",
+        "error",
+        "is_writer_released",
+        "loop",
+        "messages",
+        "reader_waiter",
+        "unread_bytes",
+        "writer_waiter",
+    )
 
     def __init__(self, loop: SimLoop) -> None:
         self.loop = loop
         self.messages: deque[bytes] = deque()
         self.ended = False
+        self.is_writer_released = False
         self.error: Exception | None = None
         self.unread_bytes = 0  # includes messages that are still in flight
         self.reader_waiter: asyncio.Future[None] | None = None
@@ -63,7 +73,12 @@ class Inbox:
             self.ended = True
             self.error = error
             _wake(self.reader_waiter)
-            _wake(self.writer_waiter)
+            self.release_writer()
+
+    def release_writer(self) -> None:
+        """Stop the writer from waiting for the window, now and later."""
+        self.is_writer_released = True
+        _wake(self.writer_waiter)
 
     async def get(self) -> bytes | None:
         """Wait for the next message. After the last one, return None or raise the error that ended the call."""
@@ -85,8 +100,8 @@ class Inbox:
         return data
 
     async def wait_for_window(self) -> None:
-        """Wait until the flow-control window has space, or until the queue has ended."""
-        while self.unread_bytes > WINDOW_BYTES and not self.ended:
+        """Wait until the flow-control window has space, or until the writer is released."""
+        while self.unread_bytes > WINDOW_BYTES and not self.is_writer_released:
             self.writer_waiter = self.loop.create_future()
             await self.writer_waiter
         self.writer_waiter = None
@@ -141,6 +156,8 @@ class Call:
         data = self._serialize(message)
         if self.requests.unread_bytes > WINDOW_BYTES:
             await self.requests.wait_for_window()
+            if self.replies.ended:
+                return
         self._transmit_request(data)
 
     def send_now(self, message: Message) -> bool:
@@ -174,7 +191,7 @@ class Call:
 
     def expire(self) -> None:
         """End the call for the client because its deadline has passed."""
-        self.replies.end(TimeoutError("no answer within the deadline"))
+        self._end_for_client(TimeoutError("no answer within the deadline"))
         self.connection.calls.pop(self, None)  # The handler has the same deadline.
 
     def cancel(self) -> None:
@@ -184,8 +201,13 @@ class Call:
         instead. If the call has already ended for the client, nothing is sent.
         """
         if not self.replies.ended:
-            self.replies.end(ChannelBroken("the stream was cancelled"))
+            self._end_for_client(ChannelBroken("the stream was cancelled"))
             self.connection.transmit(self.connection.to_server, self._on_cancelled, b"")
+
+    def _end_for_client(self, error: Exception | None) -> None:
+        """End the replies. As in gRPC, a write that waits for the window ends too: a dead server reads no more."""
+        self.replies.end(error)
+        self.requests.release_writer()
 
     def _on_cancelled(self, _: bytes) -> None:
         self.connection.calls.pop(self, None)
@@ -215,7 +237,7 @@ class Call:
         self.connection.transmit(self.connection.to_client, lambda _: self._on_finished(error), b"")
 
     def _on_finished(self, error: Exception | None) -> None:
-        self.replies.end(error)
+        self._end_for_client(error)
         self.connection.calls.pop(self, None)
 
     def _stop_handler(self) -> None:
@@ -227,6 +249,6 @@ class Call:
     def on_connection_broken(self, at_client: bool) -> None:
         """End the call for the side that has learned of the break: the client if `at_client`, else the server."""
         if at_client:
-            self.replies.end(ChannelBroken("the connection broke"))
+            self._end_for_client(ChannelBroken("the connection broke"))
         else:
             self._stop_handler()

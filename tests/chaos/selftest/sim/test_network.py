@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from tenfold.chaos.selftest.sim.runtime.channel import SimChannel
+from tenfold.chaos.selftest.sim.runtime.channel import SimChannel, SimStream
 from tenfold.chaos.selftest.sim.runtime.clock import HostClock
 from tenfold.chaos.selftest.sim.runtime.loop import Process, SimLoop, run
 from tenfold.chaos.selftest.sim.runtime.network import Network
@@ -178,6 +178,24 @@ async def test_a_writer_waits_for_a_reader_that_does_not_read(world, channel):
                 await stream.write(large)
                 written += 1
     assert 2 <= written < 20
+
+
+@simulated
+async def test_a_write_that_waits_for_the_window_fails_when_its_stream_ends(world, channel):
+    """tests/cluster/wire/test_channel.py shows the same of real streams."""
+    large = peer_pb2.Frame(padding=bytes(100_000))
+
+    def kill_server(_stream):
+        world.network.process_ended(world.processes["n1"], silent=False)
+        world.loop.kill(world.processes["n1"])
+
+    for end in (SimStream.cancel, kill_server):
+        stream = channel.stream("Peer", "Frames")
+        world.loop.schedule_at(world.loop.now + 1.0, end, stream)
+        with pytest.raises(ChannelBroken):
+            async with asyncio.timeout(2.0):
+                while True:
+                    await stream.write(large)
 
 
 @simulated
