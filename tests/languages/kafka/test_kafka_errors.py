@@ -22,6 +22,7 @@ from tests.languages.kafka.real_broker import real_brokers
 from tests.languages.kafka.scenarios import await_rebalance
 from tests.languages.kafka.session import LATEST, Session, batch, outsider
 from tests.languages.programs import java
+from tests.waiting import until
 
 NOT_PROVOKED = {
     # `GroupCoordinator.validateGroupStatus` and `TransactionStateManager`, while a coordinator starts or stops
@@ -217,13 +218,17 @@ def test_kafka_returns_the_errors_that_tenfold_injects(tmp_path):
 async def run_with_errors(errors, *programs):
     """Run Java programs on a cluster that injects each error once. Their results must be exact."""
 
-    async def kill_nothing(_):
-        pass
+    async def wait_for_heartbeats(_):
+        """Keep the program running. Heartbeats follow a timer, so a quick run would end before they have all failed."""
+        for error, fault in zip(errors, faults, strict=True):
+            if error["op"] == "Heartbeat" and program.endswith("classic"):
+                await until(fault.hits)
 
     async with LocalCluster(nodes=3, shards=1, protocols=["kafka"]) as cluster, AsyncExitStack() as stack:
         faults = [await stack.enter_async_context(cluster.faults.error("kafka", first=1, **error)) for error in errors]
         for program in programs:
-            await run_across_kill(cluster, java("kafka", *program.split(), options=WARNINGS_ONLY), kill=kill_nothing)
+            command = java("kafka", *program.split(), options=WARNINGS_ONLY)
+            await run_across_kill(cluster, command, kill=wait_for_heartbeats)
         assert [error for error, fault in zip(errors, faults, strict=True) if not await fault.hits()] == []
 
 
