@@ -82,12 +82,13 @@ class Scene:
         documents = [node_document(status) for status in await self.cluster.status() if status.reply]
         return {document["node"]: document["trouble"] for document in documents if "trouble" in document}
 
-    async def wait_for_trouble(self, node):
-        """Return the trouble of `node`. Meanwhile, read from its server, since only a read finds a bad page."""
+    async def wait_for_trouble(self, node, *, reads=True):
+        """Return the trouble of `node`. With `reads`, query its server meanwhile, as only that finds a bad page."""
         async with asyncio.timeout(WITHIN_S):
             while not (troubles := await self.read_troubles()):
-                with contextlib.suppress(ServerError):
-                    await run_sql(self.socket(node), READ)
+                if reads:
+                    with contextlib.suppress(ServerError):
+                        await run_sql(self.socket(node), READ)
                 await asyncio.sleep(0.2)
         assert list(troubles) == [node]
         return troubles[node]
@@ -140,7 +141,9 @@ async def test_damage_to_a_stopped_node_loses_nothing(scene, situation, role, ki
     scene.damage(damaged, kind, damage)
 
     restarted = [damaged, scene.third] if situation == "behind" else [damaged]
-    _, trouble = await asyncio.gather(scene.cluster.restart(*restarted), scene.wait_for_trouble(damaged))
+    # A node must notice lost commits by itself. A read could first meet a catalog that lacks their rows.
+    noticing = scene.wait_for_trouble(damaged, reads=kind != "transaction status")
+    _, trouble = await asyncio.gather(scene.cluster.restart(*restarted), noticing)
     assert cause in trouble
     if situation == "behind":
         if kind in ("table", "index"):  # Its WAL is whole, so two nodes are enough.
