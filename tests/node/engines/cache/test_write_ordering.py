@@ -135,7 +135,7 @@ async def test_a_command_on_a_thread_does_not_store_its_result_over_a_put(leader
 
     async def compute_slowly(compute):
         writing.append(asyncio.ensure_future(kv.put("users/key", "100")))
-        await asyncio.sleep(0.1)
+        await leader.world.advance_time(0.1)
         return compute()
 
     await leader.query("SADD key a b")
