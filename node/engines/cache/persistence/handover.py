@@ -7,7 +7,8 @@ a write is to apply it to the new leader's keyspace, which then commits it.
 Key-value clients can write the same keys as soon as a new leader is elected, which is before the inherited writes
 arrive. Their writes are the newer ones. So the inherited writes are collected apart from the keyspace, and each is
 adopted only if no write to its key has been applied since the previous leader's term. While a write to its key is in
-flight, adoption waits for the outcome, but for at most `IN_FLIGHT_WAIT_S` in all.
+flight, adoption waits for the outcome, but for at most `IN_FLIGHT_WAIT_S` in all. The inherited write is then dropped
+and reported as lost, because it could undo the other one.
 
 A deletion leaves no trace in the store, so it is looked up in the shard's change feed, which is a bounded history of
 the applied changes. If the feed no longer reaches back far enough, any key that is missing from the store may have been
@@ -35,7 +36,7 @@ KEYS_PER_TURN = 2000
 
 IN_FLIGHT_POLL_S = 0.01
 IN_FLIGHT_WAIT_S = 5.0
-"""After this long, a key is adopted despite writes in flight, so that failing writes cannot block the shard."""
+"""Limits the wait for writes in flight, so that they cannot block the shard."""
 
 
 class InheritedWrites:
@@ -83,10 +84,12 @@ class InheritedWrites:
                 self._discard_possibly_deleted_keys()
                 checked_index = replica.applier.feed.floor
             checked_index = self._discard_keys_written_after(checked_index)
-            in_flight = self._space.busy_keys if self._space.memory.monotonic() < in_flight_deadline else ()
+            in_flight = self._space.busy_keys
             ready_keys = list(islice((key for key in self._keys if key not in in_flight), KEYS_PER_TURN))
             for key in ready_keys:
                 self._adopt_key(key, source_index)
+            if not ready_keys and self._space.memory.monotonic() >= in_flight_deadline:
+                self.abandon()
             if self._keys:
                 await asyncio.sleep(0 if ready_keys else IN_FLIGHT_POLL_S)
 

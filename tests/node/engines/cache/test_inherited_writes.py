@@ -69,5 +69,5 @@ async def test_writes_that_stay_in_flight_delay_the_adoption_only_for_a_while():
     async with new_leader(b"inherited") as (world, state):
         state.space(BOUND).mark_busy([b"key"])
         began_at = world.loop.time()
-        assert await asyncio.wait_for(adopt_and_read_store(world, state), 2 * IN_FLIGHT_WAIT_S) == b"inherited"
+        assert await asyncio.wait_for(adopt_and_read_store(world, state), 2 * IN_FLIGHT_WAIT_S) == b"stored"
         assert world.loop.time() - began_at >= IN_FLIGHT_WAIT_S

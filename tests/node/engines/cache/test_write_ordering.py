@@ -10,6 +10,7 @@ import pytest
 from tenfold.client.queue import write_key_op
 from tenfold.node.engines.background import commit_locally
 from tenfold.node.engines.cache.memory.values import pack
+from tenfold.node.engines.cache.persistence import handover
 from tenfold.node.engines.cache.persistence.flush import build_proposal
 from tenfold.node.engines.cache.persistence.handover import InheritedWrites
 from tenfold.node.engines.cache.reply import Context
@@ -189,6 +190,24 @@ async def test_an_inherited_write_does_not_undo_the_write_in_flight(leader, writ
     await inherited.adopt(leader.state.term - 1)
     await writing
     assert await stored_value(leader) == b"100"
+
+
+@pytest.mark.parametrize("leader", ["back"], indirect=True)
+async def test_an_inherited_write_is_reported_as_lost_if_the_write_in_flight_takes_too_long(
+    leader, write_100, monkeypatch
+):
+    monkeypatch.setattr(handover, "IN_FLIGHT_WAIT_S", 0.05)
+    inherited = InheritedWrites(leader.space, leader.state.replica)
+    for key in (b"key", b"other"):
+        inherited.add(key, None, pack(b"1"), [])
+    with leader.unable_to_commit():
+        writing = asyncio.create_task(write_100())
+        await leader.world.until(lambda: leader.space.busy_keys, "the write is in flight")
+        await inherited.adopt(leader.state.term - 1)
+    await writing
+    assert await stored_value(leader) == b"100"
+    assert await leader.query("GET other") == b"1"
+    assert leader.space.pool.removals["unwritten"] == 1
 
 
 @pytest.mark.parametrize("value", [b"newer", None])
