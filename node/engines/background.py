@@ -10,7 +10,7 @@ leads no shard, or has nothing to do, never creates it.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence, Set
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
@@ -126,10 +126,15 @@ def local_sql(replica: Replica) -> Execute | None:
     return machine.reader(view).sql if isinstance(machine, SqlMachine) and machine.used(view) else None
 
 
-async def commit_locally(replica: Replica, service: str, command: Message, principal: str = "node") -> bytes:
-    """Commit a command in a shard that this node leads, and return its encoded result. Raises TenfoldError."""
+async def commit_locally(
+    replica: Replica, service: str, command: Message, principal: str = "node", writes: Set[bytes] | None = None
+) -> bytes:
+    """Commit a command in a shard that this node leads, and return its encoded result. Raises TenfoldError.
+
+    A command of the key-value store must name its keys in `writes`, so that a cache of the store can wait for it.
+    """
     request = Request(capability=service, principal=principal, body=command.SerializeToString())
-    proposal = Proposal(Latch(), request, command, writes=None)
+    proposal = Proposal(Latch(), request, command, writes)
     # The leader executes a database command, and replicates its effects.
     proposal.runs_on_leader = service == "txn"
     replica.propose(proposal)

@@ -69,7 +69,7 @@ async def expire_lease(replica: Replica, lease_id: int, attempt: int) -> bool:
 async def expire_key(replica: Replica, key: bytes, version: int) -> bool:
     """Delete a key that was created with a TTL, unless it has been written since."""
     command = KvCommand(ops=[KvOp(kind=KvOp.COMPARE_AND_DELETE, key=key, expected_version=version)])
-    return KvResult.FromString(await commit_locally(replica, "kv", command)).ops[0].found
+    return KvResult.FromString(await commit_locally(replica, "kv", command, writes={key})).ops[0].found
 
 
 def _lock_machine(replica: Replica) -> LockMachine:

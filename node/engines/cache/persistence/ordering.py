@@ -8,7 +8,8 @@ it. Neither side may overwrite a value that it has not seen:
 3. When the store's change feed reports the write, the keys leave memory.
 
 Scripts, commands across nodes and commands on a thread read a key long before they write it. An external write to that
-key is refused in the meantime, and its client retries.
+key is refused in the meantime, and its client retries. The commit of a transaction is refused too if its prepared
+operations cannot be read, because its keys are then unknown.
 
 A key of the store is called a name here, to distinguish it from a Redis key.
 """
@@ -67,7 +68,10 @@ class WriteOrdering(ReplicaHook):
     """Follows the proposals and the applied changes of a shard's leader, for one keyspace."""
 
     def __init__(self, space: OrderedKeyspace, replica: Replica, locks: Collection[tuple[int, bytes]]) -> None:
-        """`locks` always holds the locked keys of the shard, each with its database."""
+        """`locks` always holds the locked keys of the shard, each with its database.
+
+        Raises TenfoldError, without any effect, if the keys of a commit in flight cannot be read.
+        """
         self._space = space
         self._replica = replica
         self._locks = locks
@@ -76,9 +80,12 @@ class WriteOrdering(ReplicaHook):
         self._is_proposing = False  # True only within `propose_own`.
         self._abandoned: dict[Proposal, list[bytes]] = {}
         """The external writes that may still be applied although their calls have ended, with their busy keys."""
+        in_flight = replica.proposals.unapplied()  # A keyspace is created only by its first command.
+        self._admitted = {proposal: self._keys_written_by(proposal) for proposal in in_flight}
+        """The keys of each external write that `on_proposal` has yet to see. That method could not report an error."""
         replica.applier.feed.listeners.append(self._on_applied)
         replica.hooks.append(self)
-        for proposal in replica.proposals.unapplied():  # A keyspace is created only by its first command.
+        for proposal in in_flight:
             self.on_proposal(proposal)
 
     def close(self) -> None:
@@ -99,26 +106,39 @@ class WriteOrdering(ReplicaHook):
 
     def before_step(self) -> None:
         """Let the buffered writes join the replica's round, unless they wait for the write-back timer."""
+        self._admitted.clear()  # Another hook has refused any that remain.
         if not self._space.is_write_back:
             self._space.flush()
 
     def prepare_for(self, proposal: Proposal) -> str:
-        """Flush the earlier writes to the keys of an external write.
+        """Find the keys of an external write, and return why it must be refused for now, or ""."""
+        if self._is_proposing:
+            return ""
+        try:
+            keys = self._keys_written_by(proposal)
+        except TenfoldError as error:
+            return f"the cache cannot read the keys of a prepared transaction: {error.message}"
+        if not keys:
+            return ""
+        if refusal := self._flush_earlier_writes(keys):
+            return refusal
+        if (self._space.busy_keys or self._locks) and any(map(self._is_held_by_command, keys)):
+            return "a script or a long command of the cache is using the same key"
+        self._admitted[proposal] = keys
+        return ""
+
+    def _flush_earlier_writes(self, keys: list[bytes]) -> str:
+        """Flush the keyspace's writes to the keys of an external write. Return why that has failed, or "".
 
         Write-back has acknowledged them already. If one cannot be queued now, it would later undo the external write,
         which is therefore refused. A transaction cannot overtake a queued flush, because a leader proposes its whole
         queue before it runs one.
         """
         space = self._space
-        if self._is_proposing or not (space.dirty or space.flushes_in_flight or space.busy_keys or self._locks):
-            return ""
-        keys = self._keys_written_by(proposal)
         if not space.dirty.keys().isdisjoint(keys):
             space.flush()
         if space.is_write_back and any(flush.is_delayed(key) for flush in space.flushes_in_flight for key in keys):
             return "the cache is still storing an earlier write of the same key"
-        if any(map(self._is_held_by_command, keys)):
-            return "a script or a long command of the cache is using the same key"
         return ""
 
     def _is_held_by_command(self, key: bytes) -> bool:
@@ -126,7 +146,7 @@ class WriteOrdering(ReplicaHook):
 
     def on_proposal(self, proposal: Proposal) -> None:
         """Before an external write is queued, make later commands on its keys wait."""
-        if self._is_proposing or not (keys := self._keys_written_by(proposal)):
+        if not (keys := self._admitted.pop(proposal, None)):
             return
         space = self._space
         space.load_leases.revoke(*keys)  # The feed does not report the deletion of a missing key.
@@ -165,7 +185,7 @@ class WriteOrdering(ReplicaHook):
         self._space.release_busy_keys(keys)
 
     def _keys_written_by(self, proposal: Proposal) -> list[bytes]:
-        """Return the keys of the keyspace that a proposal may write."""
+        """Return the keys of the keyspace that a proposal may write. Raises TenfoldError if they cannot be read."""
         names: Iterable[bytes] = proposal.writes or ()
         if isinstance(proposal.command, TxnCommand):
             names = [op.key for step in proposal.command.ops for op in self._applied_by(step) if op.layer == "kv"]
@@ -180,11 +200,8 @@ class WriteOrdering(ReplicaHook):
             return ()
         machine = cast("SqlMachine", self._replica.applier.machines["txn"])
         view = self._replica.state.view("txn")
-        try:
-            # A transaction commits only after its intent was applied, so the applied state is recent enough.
-            return machine.read(view, lambda database: cast("Participant", database).prepared_ops(step.id))
-        except TenfoldError:  # The step must read the same row, and reports the error to its caller.
-            return ()
+        # A transaction commits only after its intent was applied, so the applied state is recent enough.
+        return machine.read(view, lambda database: cast("Participant", database).prepared_ops(step.id))
 
     def _on_applied(self, index: int, changes_by_service: list[ServiceChanges]) -> None:
         """Drop from memory the keys that external writes have changed in the log entry `index`."""

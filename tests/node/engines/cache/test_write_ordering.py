@@ -8,6 +8,7 @@ from unittest.mock import patch
 import pytest
 
 from tenfold.client.queue import write_key_op
+from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node.engines.background import commit_locally
 from tenfold.node.engines.cache.memory.values import pack
 from tenfold.node.engines.cache.persistence import handover
@@ -16,7 +17,9 @@ from tenfold.node.engines.cache.persistence.handover import InheritedWrites
 from tenfold.node.engines.cache.reply import Context
 from tenfold.node.engines.cache.sharding import executor, router
 from tenfold.node.engines.cache.transactions.locks import KeyLocks
+from tenfold.node.engines.two_phase_commit.participant import Participant
 from tenfold.node.replication.tickets import Latch, Proposal
+from tenfold.node.services.native_holdings import expire_key
 from tenfold.proto.gen.entry_pb2 import Request
 from tenfold.proto.gen.txn_pb2 import Txn, TxnCommand
 from tests.client.cache.cache_world import BOUND
@@ -96,6 +99,50 @@ async def test_a_read_of_the_expired_value_does_not_delete_the_write_in_flight(l
     await writing
     assert await reading is None
     assert await stored_value(leader) == b"100"
+
+
+async def test_an_increment_waits_for_the_fault_that_expires_its_key(leader):
+    await leader.query("SET key 41")
+    await leader.flush()
+    version = (await leader.world.get(b"users/key")).version
+    with leader.unable_to_commit():
+        expiring = asyncio.create_task(expire_key(leader.state.replica, b"users/key", version))
+        await leader.world.until(lambda: leader.state.replica.proposals.in_log, "the deletion is in the log")
+        incrementing = asyncio.create_task(leader.query("INCR key"))
+        await leader.world.advance_time(0.01)
+    assert await expiring
+    assert await incrementing == 1
+    assert await stored_value(leader) == b"1"
+
+
+def unreadable_intents():
+    return patch.object(Participant, "prepared_ops", side_effect=TenfoldError(Code.UNAVAILABLE, "a read failed"))
+
+
+async def test_a_commit_is_refused_while_its_keys_cannot_be_read(leader):
+    await run_step(leader, step=Txn.PREPARE, id=b"prepared", home=1, ops=[PUT])
+    await leader.query("SET key 1")
+    with unreadable_intents(), pytest.raises(TenfoldError, match="a read failed") as refusal:
+        await commit_prepared(leader)
+    assert refusal.value.code is Code.OVERLOADED
+    assert await leader.query("GET key") == b"1"
+    await commit_prepared(leader)
+    assert await leader.query("GET key") == await stored_value(leader) == b"100"
+
+
+async def test_a_first_command_fails_while_the_keys_of_a_commit_in_flight_cannot_be_read(leader):
+    await run_step(leader, step=Txn.PREPARE, id=b"prepared", home=1, ops=[PUT])
+    replica = leader.state.replica
+    hooks = list(replica.hooks)
+    with leader.unable_to_commit():
+        writing = asyncio.create_task(commit_prepared(leader))
+        await leader.world.until(lambda: replica.proposals.in_log, "the commit is in the log")
+        with unreadable_intents(), pytest.raises(TenfoldError, match="a read failed"):
+            await leader.query("INCR key")
+        assert replica.hooks == hooks
+        assert not leader.engine.env.memory.pool(BOUND).spaces
+    await writing
+    assert await leader.query("INCR key") == 101
 
 
 async def increment_under_lock(leader, meanwhile=lambda: None):
