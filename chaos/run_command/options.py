@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
@@ -19,12 +19,10 @@ from tenfold.cluster.renamed import standard_fault_name, stored_fault_name
 from tenfold.cluster.ring.zones import ZONES_MIN
 from tenfold.cluster.topology import Topology
 
-if TYPE_CHECKING:
-    pass
-
-WORKLOAD_NAMES = ", ".join(workloads_with("workload"))
 WORKLOADS_BY_SERVICE = {"cache": "redis", "sql": "postgres"}
 """The services whose workload has another name."""
+_SERVICE_ALIASES = {workload: f"{workload} (or {service})" for service, workload in WORKLOADS_BY_SERVICE.items()}
+WORKLOAD_NAMES = ", ".join(_SERVICE_ALIASES.get(name, name) for name in workloads_with("workload"))
 
 
 def _list_faults(*, in_rounds: bool) -> str:
