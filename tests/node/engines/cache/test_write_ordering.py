@@ -30,8 +30,9 @@ pytestmark = pytest.mark.virtual_time
 PUT = write_key_op("users/key", "100")
 
 
-@pytest.fixture(params=["through", "around", "back"])
+@pytest.fixture(params=["through", pytest.param("around", marks=pytest.mark.long), "back"])
 async def leader(request):
+    """Write-around orders its writes as write-through does, so the quick tests omit it."""
     async with bound_leader(nodes=3, write=request.param) as leader:
         yield leader
 
