@@ -58,7 +58,9 @@ def read_column(dashboard, service, column=0, **query):
     return [row[column] for row in rows(first) + rows(second)]
 
 
+@pytest.mark.alone
 def test_looking_at_an_unused_cluster_gives_hints_and_leaves_no_trace(first_look):
+    """Any connection starts a protocol, also one from another test's client that retries a port of its dead node."""
     pages, started_protocols, traffic = first_look
     for service, page in pages.items():
         assert page["empty"]["text"] and not any(table["rows"] for table in page["tables"]), service
