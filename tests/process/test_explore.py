@@ -180,7 +180,7 @@ def test_a_message_that_is_left_after_a_broken_download_is_delivered_again(tmp_p
     assert chaos(tmp_path, "explore", *words)["verdict"] == verdict
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_a_race_between_tasks_that_share_a_connection_is_found_and_replays(write, tmp_path):
     command = """
         import asyncio, redis.asyncio

@@ -112,7 +112,7 @@ def test_workers_of_xdist_report_findings_and_interrupt_a_hang(project):
     assert project.left_behind() == []
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_tests_run_once_after_the_budget_and_no_plan_is_no_success(project):
     output = project.run(*EXPLORE, "-k", "TestCount", "--tenfold-budget=1ms")
     assert results(output)["exactly"]["runs"] == 1
@@ -243,7 +243,7 @@ def test_child():
 """
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_a_request_gets_the_line_of_its_sender_and_never_that_of_a_bystander(project):
     project.write(SENDERS)
     tests = results(project.run(*EXPLORE, "-n", "1", "--tenfold-budget=1ms"))

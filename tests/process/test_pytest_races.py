@@ -225,7 +225,7 @@ def test_claim():
 """
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_a_redelivered_route_is_a_finding_that_replays_and_the_suite_gets_each_note_once(project):
     project.write(WEBHOOKS)
     options = ("--tenfold-redelivered=POST /bonus/*", "--tenfold-redelivered=POST /typo")
@@ -248,7 +248,7 @@ def test_the_requests_of_two_tests_meet_and_the_finding_replays_with_both(projec
     assert "Lost update" in output and "1 failed, 1 passed" in output, output
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_a_second_call_of_a_mocked_service_and_a_second_reader_of_a_secret_are_findings(project):
     report, output = explore(project, "--tenfold-faults=double-submit", "-k", "refund or secret")
     assert [finding["headline"].partition("refuses one; ")[2] for finding in report["findings"]] == [
@@ -282,7 +282,7 @@ def test_tidy():
 """
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_a_warning_causes_no_500_and_a_real_one_comes_with_its_exception(project):
     project.write(WARNING_TEST, "filterwarnings = error:it is already gone")
     (project.root / "app.py").write_text(WARNING_APP)
@@ -323,7 +323,7 @@ def test_order():
 """
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_a_warning_does_not_end_the_handler_of_an_injected_error(project):
     project.write(HANDLER_TEST, "filterwarnings = error::RuntimeWarning")
     (project.root / "app.py").write_text(HANDLER_APP)

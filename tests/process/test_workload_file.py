@@ -44,6 +44,7 @@ def test_the_first_failing_seed_is_shrunk_and_replays_under_any_hash_seed(tmp_pa
     assert run_json(tmp_path, "chaos", "check", found["history"], code=1)["linearizable"] is False
 
 
+@pytest.mark.extended
 def test_a_search_outlasts_a_long_ttl_and_its_case_survives_a_print(tmp_path):
     write_workload(tmp_path, SEATS)
     found = run_json(tmp_path, "sim", "run", "--workload", "design.py", code=1)

@@ -10,7 +10,7 @@ from tenfold.bench.internal.explore.command import Program, build_programs
 from tests.process.command import LIMIT_S, TENFOLD
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_the_programs_run_although_another_python_is_first_on_the_path(tmp_path):
     (tmp_path / "python").write_text("#!/bin/sh\nexit 1\n")
     (tmp_path / "python").chmod(0o755)

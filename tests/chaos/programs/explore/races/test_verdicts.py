@@ -604,7 +604,7 @@ def test_parallel_callers_do_not_race_in_the_clean_runs():
     assert "gains 2 records instead of 1" in only(exploration.findings).headline
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_shards_together_have_every_overlap():
     async def ping(db, code):
         await db.change("checks", code, status="up")
