@@ -28,7 +28,7 @@ export AWS_EC2_METADATA_DISABLED := true
 export PATH := $(PATH):$(CURDIR)/build/ci/bin
 
 .PHONY: help setup demo gate test test-readme test-long test-experiments test-walkthroughs test-adapters test-extended
-.PHONY: test-extended-alone test-newest-python test-lowest test-all programs check release-check coverage
+.PHONY: test-extended-alone test-newest-python test-lowest test-all programs check release-check coverage times stages
 .PHONY: static format-check fmt lint types
 .PHONY: contracts generated proto reference site golden transcripts chaos chaos-night sim-night fuzz bench clean
 
@@ -62,7 +62,7 @@ programs: ## install the servers and clients that the long tests use (needs root
 	@.ci/programs
 
 # tests/stages.py assigns each test to a stage. TESTS holds further options of pytest, such as TESTS="-k lock".
-PYTEST_OPTIONS := -p tests.stages $(TESTS)
+PYTEST_OPTIONS := -p tests.stages -p tests.times.recorder $(TESTS)
 PYTEST := $(BIN)/python -m pytest --durations 10 $(PYTEST_OPTIONS)
 
 # Tests that use Hypothesis are long. Its plugin would still parse every imported module in each worker, for constants.
@@ -70,7 +70,13 @@ QUICK := $(PYTEST_OPTIONS) --stage quick --ignore-slow-files -p no:hypothesispyt
 
 # Each worker imports every test, and three keep two cores busy. The long tests wait more, so they get five.
 test: $(READY) ## run the quick tests, and compare their CPU time with its budget
-	@$(BIN)/python -m pytest -n 3 $(QUICK) -p tests.cpu_budget --cpu-budget $(TEST_CPU_SECONDS)
+	@$(BIN)/python -m pytest -n 3 $(QUICK) --cpu-budget $(TEST_CPU_SECONDS)
+
+times: $(READY) ## show which stages, files and tests took the most time in the runs so far
+	@$(BIN)/python -m tests.times.report
+
+stages: $(READY) ## rewrite tests/slow.txt from the recorded times, so that the quick tests fit their budget
+	@$(BIN)/python -m tests.times.slow_list --cpu-budget $(TEST_CPU_SECONDS)
 
 test-readme: $(READY) ## install the wheel outside the checkout, without extras, and run the README's commands from it
 	@echo "test: the README's commands, from the wheel"

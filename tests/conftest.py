@@ -119,8 +119,10 @@ def pytest_collection_modifyitems(config, items):
         is_sweep = is_hypothesis_test(item.obj)
         is_marked = any(map(item.get_closest_marker, ("extended", "alone")))
         is_slow = item.path in SLOW_FILES or item.nodeid.partition("[")[0] in SLOW
-        if is_sweep or is_marked or is_slow:
+        if is_sweep or is_marked:
             item.add_marker(pytest.mark.long)
+        elif is_slow:
+            item.add_marker(pytest.mark.long(listed=True))
 
 
 @pytest.hookimpl(tryfirst=True)

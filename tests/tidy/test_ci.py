@@ -1,13 +1,14 @@
 """CI is not green when a test or an installation was left out."""
 
 import os
-import re
 import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+
+from tests.times.slow_list import ALWAYS_QUICK
 
 ROOT = Path(__file__).parents[2]
 SKIPPING_TESTS = """
@@ -60,8 +61,7 @@ def test_every_slow_file_and_function_exists():
 
 def test_no_test_of_replication_or_recovery_is_listed_as_slow():
     """When the quick tests outgrow their budget, the details of protocols make room."""
-    protected = ("tests/node/replication/", "tests/node/test_core_services.py", "tests/node/test_lost_data.py")
-    assert [line for line in (ROOT / "tests/slow.txt").read_text().splitlines() if line.startswith(protected)] == []
+    assert [line for line in (ROOT / "tests/slow.txt").read_text().splitlines() if line.startswith(ALWAYS_QUICK)] == []
 
 
 @pytest.mark.long
@@ -85,26 +85,3 @@ def test_a_slow_file_is_long_and_the_quick_tests_do_not_import_it(tmp_path):
     first, second = ((tmp_path / worker).read_text() for worker in ("gw0", "gw1"))
     assert first != second and sorted(first) == sorted(second) == list("12345")
     assert " 3 passed" in run("-n1", "-m", "long").stdout
-
-
-BURNING_TESTS = """
-import subprocess, sys, time
-
-def test_waits():
-    time.sleep(0.3)
-
-def test_burns_in_a_child():
-    subprocess.run([sys.executable, "-c", "import time\\nwhile time.process_time() < 0.5: pass"])
-"""
-
-
-@pytest.mark.long
-@pytest.mark.parametrize(("budget_s", "is_over"), [(0.4, True), (60, False)])
-def test_the_tests_that_outgrow_their_budget_are_named(tmp_path, budget_s, is_over):
-    (tmp_path / "test_burning.py").write_text(BURNING_TESTS)
-    environment = os.environ | {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    options = ["-p", "xdist.plugin", "-n1", "-p", "tests.cpu_budget", f"--cpu-budget={budget_s}"]
-    command = [sys.executable, "-m", "pytest", *options]
-    result = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=120)
-    assert result.returncode == 0 and "s of CPU time" in result.stdout, result
-    assert bool(re.search(r"over budget.*\n.* s  test_burning.py::test_burns_in_a_child", result.stdout)) is is_over
