@@ -5,6 +5,7 @@ import subprocess
 from pathlib import Path
 
 COMMITS = {
+    "0.10.0": "f9aa13a1",
     "0.9.0": "95970e5b",
     "0.8.0": "e68c64cb",
     "0.7.0": "b832dca5",

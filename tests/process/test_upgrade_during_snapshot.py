@@ -1,4 +1,4 @@
-"""A cluster of the last release is upgraded one node at a time, under load, each in the middle of a Raft snapshot.
+"""A cluster of a release is upgraded one node at a time, under load, each in the middle of a Raft snapshot.
 
 A trap (cluster/local/traps.py) freezes the receiver once it has written a chunk, so the transfer cannot end before the
 upgrade.
@@ -18,12 +18,11 @@ from tenfold.cluster.local.traps import Trap
 from tenfold.cluster.ring.leaders import preferred_voters
 from tenfold.proto.gen.node_pb2 import StatusRequest
 from tests.process.command import LIMIT_S, run_text
-from tests.process.releases import check_out
+from tests.process.releases import LAST_RELEASE, check_out
 from tests.waiting import until
 
 pytestmark = [pytest.mark.alone, pytest.mark.extended]
 
-RELEASE = "0.9.0"
 SHARD = 1
 START_WITH_SHORT_LOGS = """
 import asyncio, sys, msgspec
@@ -113,9 +112,10 @@ def data_replica(status):
     return replica
 
 
-@pytest.fixture
-async def cluster(tmp_path):
-    checkout = check_out(RELEASE, tmp_path)
+@pytest.fixture(params=[LAST_RELEASE, "0.9.0"])
+async def cluster(request, tmp_path):
+    """0.9.0 is the last release whose snapshot streams have only CRC-32."""
+    checkout = check_out(request.param, tmp_path)
     directory = tmp_path / "cluster"
     try:
         run_release(checkout, "-c", START_WITH_SHORT_LOGS, directory)
