@@ -317,6 +317,13 @@ async def cancel_and_wait(tasks: Sequence[asyncio.Task[Any]]) -> None:
     await asyncio.gather(*tasks, return_exceptions=True)
 
 
+async def finish_all(work: Iterable[Awaitable[object]]) -> None:
+    """Run all of `work` concurrently to its end, and then raise the first exception, if there was one."""
+    for outcome in await asyncio.gather(*work, return_exceptions=True):
+        if isinstance(outcome, BaseException):
+            raise outcome
+
+
 async def first_result(coroutines: Iterable[Coroutine[Any, Any, R]]) -> R:
     """Run the coroutines concurrently, return the result of the first to finish, and cancel the others.
 

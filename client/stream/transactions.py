@@ -15,7 +15,11 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections import defaultdict
+from collections.abc import Awaitable, Callable
+from functools import partial
 
+from tenfold.client.core.tasks import finish_all
 from tenfold.client.stream.topics import PARTITIONS_MAX, Topics
 from tenfold.cluster.formats.record_batches import coordinator_shard_of, txn_marker
 from tenfold.proto.gen.stream_pb2 import StreamOp, StreamQuery, StreamTransaction
@@ -58,12 +62,20 @@ class TransactionMethods(Topics):
         Offsets that arrived after their transaction had ended are added to a new one, whose timeout aborts them.
         """
         unfinished = await self.ask(shard, StreamQuery(kind=StreamQuery.LEFT))  # LEFT lists the open transactions
-        for expire in unfinished.rows:  # an EXPIRE operation for each open transaction with records here
-            await self._expire(expire)
         # `pending` lists the offsets that open transactions have written. One for each group and producer is enough.
         pending = {(row.name, row.producer): row for row in unfinished.pending}
+        steps_by_producer: dict[int, list[Callable[[], Awaitable[object]]]] = defaultdict(list)
+        for expire in unfinished.rows:  # an EXPIRE operation for each open transaction with records here
+            steps_by_producer[expire.producer].append(partial(self._expire, expire))
         for (group, producer), row in pending.items():
-            await self._sweep_offsets(group, producer, row.topic)
+            steps_by_producer[producer].append(partial(self._sweep_offsets, group, producer, row.topic))
+
+        async def run_in_order(steps: list[Callable[[], Awaitable[object]]]) -> None:
+            for step in steps:
+                await step()
+
+        # A transaction that needs a shard that is down must not hold up those of other producers.
+        await finish_all(map(run_in_order, steps_by_producer.values()))
 
     async def _sweep_offsets(self, group: str, producer: int, topic: str) -> None:
         """End the transaction in which `producer` has written offsets of `group`, if it is decided or has timed out.

@@ -84,7 +84,7 @@ class Txn(_message.Message):
         SEND: Txn._Step.ValueType  # 5
         """apply `ops` from another shard's outbox, in the order of their `numbers`"""
         SENT: Txn._Step.ValueType  # 6
-        """delete this shard's outbox entries up to the one in `numbers`"""
+        """delete this shard's outbox entries up to the one in `numbers`, and `further_numbers`"""
         WIPE: Txn._Step.ValueType  # 7
         """delete a batch of all rows, for a reset; only the shard's leader may propose this"""
         RESTORE: Txn._Step.ValueType  # 8
@@ -104,7 +104,7 @@ class Txn(_message.Message):
     SEND: Txn.Step.ValueType  # 5
     """apply `ops` from another shard's outbox, in the order of their `numbers`"""
     SENT: Txn.Step.ValueType  # 6
-    """delete this shard's outbox entries up to the one in `numbers`"""
+    """delete this shard's outbox entries up to the one in `numbers`, and `further_numbers`"""
     WIPE: Txn.Step.ValueType  # 7
     """delete a batch of all rows, for a reset; only the shard's leader may propose this"""
     RESTORE: Txn.Step.ValueType  # 8
@@ -121,6 +121,7 @@ class Txn(_message.Message):
     SAID_FIELD_NUMBER: _builtins.int
     WIPE_FIELD_NUMBER: _builtins.int
     RESTORED_FIELD_NUMBER: _builtins.int
+    FURTHER_NUMBERS_FIELD_NUMBER: _builtins.int
     step: Global___Txn.Step.ValueType
     id: _builtins.bytes
     home: _builtins.int
@@ -149,6 +150,10 @@ class Txn(_message.Message):
     def restored(self) -> Global___TableRows:
         """RESTORE; without it, the step tells the stores that all rows are in"""
 
+    @_builtins.property
+    def further_numbers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """SENT: later entries that were delivered too; 0.10.0 ignores them"""
+
     def __init__(
         self,
         *,
@@ -163,10 +168,11 @@ class Txn(_message.Message):
         said: _builtins.bytes = ...,
         wipe: Global___DatabaseWipe | None = ...,
         restored: Global___TableRows | None = ...,
+        further_numbers: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["restored", b"restored", "wipe", b"wipe"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["committed", b"committed", "home", b"home", "id", b"id", "numbers", b"numbers", "ops", b"ops", "restored", b"restored", "said", b"said", "shards", b"shards", "step", b"step", "token", b"token", "wipe", b"wipe"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["committed", b"committed", "further_numbers", b"further_numbers", "home", b"home", "id", b"id", "numbers", b"numbers", "ops", b"ops", "restored", b"restored", "said", b"said", "shards", b"shards", "step", b"step", "token", b"token", "wipe", b"wipe"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -425,21 +431,31 @@ class TxnQuery(_message.Message):
     KIND_FIELD_NUMBER: _builtins.int
     OP_FIELD_NUMBER: _builtins.int
     WAIT_MS_FIELD_NUMBER: _builtins.int
+    SKIPPED_SHARDS_FIELD_NUMBER: _builtins.int
+    SHARD_COUNT_FIELD_NUMBER: _builtins.int
     kind: Global___TxnQuery.Kind.ValueType
     wait_ms: _builtins.int
     """LAYER: long-poll the leader for up to this long"""
+    shard_count: _builtins.int
+    """with `skipped_shards`: the number of data shards"""
     @_builtins.property
     def op(self) -> Global___TxnOp: ...
+    @_builtins.property
+    def skipped_shards(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """LEFT: list no outbox entries for these shards"""
+
     def __init__(
         self,
         *,
         kind: Global___TxnQuery.Kind.ValueType = ...,
         op: Global___TxnOp | None = ...,
         wait_ms: _builtins.int = ...,
+        skipped_shards: _abc.Iterable[_builtins.int] | None = ...,
+        shard_count: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["op", b"op"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "op", b"op", "wait_ms", b"wait_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "op", b"op", "shard_count", b"shard_count", "skipped_shards", b"skipped_shards", "wait_ms", b"wait_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -488,9 +504,12 @@ class TxnAnswer(_message.Message):
     PUT_OFF_FIELD_NUMBER: _builtins.int
     NUMBERS_FIELD_NUMBER: _builtins.int
     MORE_FIELD_NUMBER: _builtins.int
+    CAN_SKIP_FIELD_NUMBER: _builtins.int
     body: _builtins.bytes
     more: _builtins.bool
-    """the outbox has further entries"""
+    """the outbox may have further entries"""
+    can_skip: _builtins.bool
+    """LEFT: the node knows `skipped_shards`, which 0.10.0 ignores"""
     @_builtins.property
     def intents(self) -> _containers.RepeatedCompositeFieldContainer[Global___Intent]:
         """LAYER: those that would write what was read"""
@@ -514,10 +533,11 @@ class TxnAnswer(_message.Message):
         put_off: _abc.Iterable[Global___TxnOp] | None = ...,
         numbers: _abc.Iterable[_builtins.int] | None = ...,
         more: _builtins.bool = ...,
+        can_skip: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["body", b"body", "decisions", b"decisions", "intents", b"intents", "more", b"more", "numbers", b"numbers", "put_off", b"put_off"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["body", b"body", "can_skip", b"can_skip", "decisions", b"decisions", "intents", b"intents", "more", b"more", "numbers", b"numbers", "put_off", b"put_off"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

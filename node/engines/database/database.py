@@ -13,6 +13,7 @@ The subclass `Participant` adds two-phase commit. It uses `dry_run` and the stor
 from __future__ import annotations
 
 import importlib
+from array import array
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Protocol
 
@@ -23,6 +24,7 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node import engines
 from tenfold.node.engines.database.batched_migrations import BatchedMigration
 from tenfold.node.engines.database.migrations import CREATE_VERSION_TABLE, list_tables, migrate
+from tenfold.node.engines.database.outbox import OutboxReader
 from tenfold.node.engines.database.wipe import SELECT_TABLES, delete_rows
 from tenfold.proto.gen.txn_pb2 import Txn, TxnAnswer, TxnOp, TxnQuery
 
@@ -31,10 +33,6 @@ log = structlog.get_logger("sql")
 Execute = Callable[..., Any]
 """`apsw.Connection.execute`. The types in a row depend on the SQL, which the type checker cannot see."""
 
-LISTED_ROWS_MAX = 100
-"""The most outbox entries in one answer. `Participant` applies the same limit to its lists of transactions."""
-LISTED_OUTBOX_BYTES = 1 << 20
-"""An answer lists no further outbox entries once it exceeds this size, so that they still fit in one request."""
 REASON_CHARS_MAX = 300
 """The length limit of the reason why a store is unusable."""
 OWN_KEPT_TABLES = ("layer", "inbox")
@@ -114,6 +112,7 @@ class Database:
         """Commands for the shard's other state machines, as (service, key, body). They go into the same log entry."""
         self.written_bytes = 0
         """The bytes of large rows written since the last dry run began. Stores add theirs."""
+        self.outbox_reader = OutboxReader(self.sql)
         self.stores: dict[str, StoreProtocol] = {}
         self._unusable_reasons: dict[str, str] = {}
         self._may_need_migration = True
@@ -280,24 +279,11 @@ class Database:
         self.apply_committed(new_ops, now_ms)
         self.sql("INSERT OR REPLACE INTO inbox VALUES(?,?)", (source_shard, max(last_applied, *txn.numbers)))
 
-    def trim_outbox(self, last_delivered: int) -> None:
-        """Delete the outbox entries up to and including the number `last_delivered`."""
+    def trim_outbox(self, last_delivered: int, further_numbers: Sequence[int]) -> None:
+        """Delete the outbox entries up to and including the number `last_delivered`, and `further_numbers`."""
         self.sql("DELETE FROM outbox WHERE number<=?", (last_delivered,))
-
-    def _list_outbox(self, answer: TxnAnswer) -> None:
-        """Add the oldest outbox entries to `answer`, and set `answer.more` if others remain.
-
-        The operations go into `answer.put_off`, and their outbox numbers into `answer.numbers`.
-        """
-        outbox_entries = answer.put_off
-        remaining_bytes = LISTED_OUTBOX_BYTES
-        for number, op in self.sql("SELECT number, op FROM outbox ORDER BY number"):
-            if remaining_bytes < 0 or len(answer.numbers) == LISTED_ROWS_MAX:
-                answer.more = True
-                break
-            remaining_bytes -= len(op)
-            answer.numbers.append(number)
-            outbox_entries.append(TxnOp.FromString(op))
+        if further_numbers:
+            self.sql("DELETE FROM outbox WHERE number IN carray(?)", (apsw.carray(array("q", further_numbers)),))
 
     # -- queries, on any replica ---------------------------------------------------------------------------------------
 
@@ -324,5 +310,5 @@ class Database:
                 error.add_note(query.op.layer)
                 raise
         elif query.kind != TxnQuery.STATE:  # LEFT is the only other kind.
-            self._list_outbox(answer)
+            self.outbox_reader.list_entries(query, answer)
         return answer

@@ -4,6 +4,9 @@ Such work consists of the intents (prepared operations) of coordinators that cra
 expired decisions. Each periodic check, called a *sweep*, inspects only the node's local state. The task creates a
 client and sends requests only when it finds work.
 
+A *cleanup* is a task that finishes one kind of work in one shard. Sweeps do not wait for cleanups, and the intents of
+each primary have their own, so a shard that is down holds up only the work that needs it.
+
 An *outbox entry* is an operation that one shard has enqueued for another. A *decision* is the stored outcome of a
 two-phase commit (see participant.py). A shard has several state machines: its SQLite database (`SqlMachine`), which
 every sweep checks, and others such as that of streams, which only a *full* sweep checks.
@@ -12,7 +15,8 @@ every sweep checks, and others such as that of streams, which only a *full* swee
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
+from enum import Enum, auto
 from typing import TYPE_CHECKING, NamedTuple, Protocol, cast
 
 import structlog
@@ -23,7 +27,7 @@ from tenfold.node.engines.database.machine import SqlMachine
 from tenfold.node.engines.host import HostNode
 from tenfold.node.replication.replica import Replica
 from tenfold.node.replication.state_machine.interface import StateMachine
-from tenfold.proto.gen.txn_pb2 import TxnAnswer, TxnQuery
+from tenfold.proto.gen.txn_pb2 import Intent, TxnAnswer, TxnQuery
 
 if TYPE_CHECKING:
     from tenfold.client.client import Client  # Imported late to keep the node's start-up fast.
@@ -43,16 +47,41 @@ SWEEPS_BEFORE_ABORT = 3
 """How many sweeps in a row must find an intent before it is resolved, with an abort if it is undecided.
 
 By then its age has reached `ABORT_AFTER_S` (client/txn/coordinator.py), so the cleanup does not wait for a decision.
-Waiting would delay later sweeps.
 """
 FULL_SWEEPS_BEFORE_CLEANUP = 1
 """The open transactions of other state machines are handed to their client as soon as a full sweep finds them."""
 
-# The IDs of unfinished work that is cleaned up as a whole. Intents and outbox entries have IDs of their own.
-OPEN_TRANSACTIONS_ID = b"any"
-EXPIRED_DECISIONS_ID = b"decided"
-
 GetClient = Callable[[], Awaitable["Client"]]
+
+
+class Kind(Enum):
+    """A kind of unfinished work."""
+
+    OUTBOX_ENTRY = auto()
+    INTENT = auto()
+    EXPIRED_DECISIONS = auto()
+    OPEN_TRANSACTIONS = auto()
+    """Those of a state machine other than the database."""
+
+
+class Work(NamedTuple):
+    """A piece of unfinished work. Outbox entries and intents have an `id`, and intents also a `primary` shard."""
+
+    kind: Kind
+    id: bytes = b""
+    primary: int = 0
+
+
+class Cleanup(NamedTuple):
+    """Identifies a cleanup. `primary` is that of the intents that it resolves."""
+
+    shard: int
+    service: str
+    kind: Kind
+    primary: int
+
+
+RunningCleanups = dict[Cleanup, asyncio.Task[None]]
 
 
 class ReportsUnfinishedWork(Protocol):
@@ -66,7 +95,7 @@ class Observation(NamedTuple):
     """What the last sweep found in one state machine."""
 
     applied_index: int
-    sweeps_left: dict[bytes, int]
+    sweeps_left: dict[Work, int]
     """For each piece of unfinished work, the number of sweeps until it is cleaned up."""
 
 
@@ -77,23 +106,36 @@ Observations = dict[tuple[int, str], Observation]
 async def sweep(node: HostNode, get_client: GetClient) -> None:
     """Sweep forever. When nothing is unfinished, sleep until a shard may have changed."""
     observations: Observations = {}
+    running: RunningCleanups = {}
     now = asyncio.get_running_loop().time
     next_full_sweep_at = 0.0
-    while True:
-        await wait_until_due(SWEEP_INTERVAL_S)
-        is_full_sweep = now() >= next_full_sweep_at
-        if is_full_sweep:
-            next_full_sweep_at = now() + until_due(now(), FULL_SWEEP_INTERVAL_S)
-        if not await sweep_once(node, get_client, observations, full=is_full_sweep):
-            await node.ready_loop.wait_for_activity(until_due(now(), FULL_SWEEP_INTERVAL_S))
+    try:
+        while True:
+            await wait_until_due(SWEEP_INTERVAL_S)
+            is_full_sweep = now() >= next_full_sweep_at
+            if is_full_sweep:
+                next_full_sweep_at = now() + until_due(now(), FULL_SWEEP_INTERVAL_S)
+            if not await sweep_once(node, get_client, observations, full=is_full_sweep, running=running):
+                await node.ready_loop.wait_for_activity(until_due(now(), FULL_SWEEP_INTERVAL_S))
+    finally:
+        for task in running.values():
+            task.cancel()
 
 
-async def sweep_once(node: HostNode, get_client: GetClient, observations: Observations, *, full: bool = True) -> bool:
+async def sweep_once(
+    node: HostNode,
+    get_client: GetClient,
+    observations: Observations,
+    *,
+    full: bool = True,
+    running: RunningCleanups | None = None,
+) -> bool:
     """Clean up overdue work in the shards that this node leads. Return whether any work was unfinished.
 
-    Without `full`, only the shard databases are checked. `observations` is updated for the next sweep.
+    Without `full`, only the shard databases are checked. `observations` is updated for the next sweep. The cleanups
+    are added to `running`, unless they still run there. Without that argument, the call waits for them.
     """
-    cleanups = []
+    tasks: RunningCleanups = {} if running is None else running
     any_unfinished = False
     for shard, replica in list(node.shards.replicas.items()):
         if not replica.leading:
@@ -106,9 +148,12 @@ async def sweep_once(node: HostNode, get_client: GetClient, observations: Observ
             observations[shard, service] = observation
             if observation.sweeps_left:
                 any_unfinished = True
-            if overdue := {work for work, sweeps in observation.sweeps_left.items() if sweeps <= 0}:
-                cleanups.append(_clean_up(get_client, shard, machine, overdue))
-    await asyncio.gather(*cleanups)
+                overdue = (work for work, sweeps in observation.sweeps_left.items() if sweeps <= 0)
+                for cleanup, ids in _group_into_cleanups(shard, service, overdue).items():
+                    if cleanup not in tasks or tasks[cleanup].done():
+                        tasks[cleanup] = asyncio.create_task(_clean_up(get_client, cleanup, ids))
+    if running is None:
+        await asyncio.gather(*tasks.values())
     return any_unfinished
 
 
@@ -126,35 +171,52 @@ def _observe(machine: StateMachine, replica: Replica, previous: Observation | No
     return Observation(applied_index, sweeps_left)
 
 
-def _list_unfinished_work(machine: StateMachine, replica: Replica) -> dict[bytes, int]:
-    """Return an ID for each piece of unfinished work, with the number of sweeps that must find it before cleanup."""
+def _list_unfinished_work(machine: StateMachine, replica: Replica) -> dict[Work, int]:
+    """Return each piece of unfinished work, with the number of sweeps that must find it before cleanup."""
     view = replica.state.view(machine.name)
     if not isinstance(machine, SqlMachine):
         has_work = cast(ReportsUnfinishedWork, machine).has_open_transactions(view)
-        return {OPEN_TRANSACTIONS_ID: FULL_SWEEPS_BEFORE_CLEANUP} if has_work else {}
+        return {Work(Kind.OPEN_TRANSACTIONS): FULL_SWEEPS_BEFORE_CLEANUP} if has_work else {}
     if not machine.used(view):
         return {}
     unfinished_work_query = TxnQuery(kind=TxnQuery.LEFT)
     answer: TxnAnswer = machine.query(unfinished_work_query, view, replica.applier.time_ms)
-    work = {b"%d" % outbox_number: SWEEPS_BEFORE_CLEANUP for outbox_number in answer.numbers}
+    work = {Work(Kind.OUTBOX_ENTRY, b"%d" % number): SWEEPS_BEFORE_CLEANUP for number in answer.numbers}
     if answer.decisions:
-        work[EXPIRED_DECISIONS_ID] = SWEEPS_BEFORE_CLEANUP
+        work[Work(Kind.EXPIRED_DECISIONS)] = SWEEPS_BEFORE_CLEANUP
     for intent in answer.intents:
-        work[intent.id] = SWEEPS_BEFORE_ABORT
+        work[Work(Kind.INTENT, intent.id, intent.home)] = SWEEPS_BEFORE_ABORT
     return work
 
 
-async def _clean_up(get_client: GetClient, shard: int, machine: StateMachine, overdue: set[bytes]) -> None:
-    """Have the client of the machine's service finish the work. An error is only logged: a later sweep retries.
+def _group_into_cleanups(shard: int, service: str, unfinished: Iterable[Work]) -> dict[Cleanup, list[bytes]]:
+    """Return the cleanups that finish this work, each with the IDs of its pieces."""
+    cleanups: dict[Cleanup, list[bytes]] = {}
+    for work in unfinished:
+        cleanups.setdefault(Cleanup(shard, service, work.kind, work.primary), []).append(work.id)
+    return cleanups
 
-    `overdue` has the IDs of the work to finish. Only the database's client needs them.
+
+async def _clean_up(get_client: GetClient, cleanup: Cleanup, ids: list[bytes], *, waits_for_all: bool = False) -> None:
+    """Have a client finish the work with these IDs. An error is only logged: a later sweep retries.
+
+    With `waits_for_all`, the delivery of an outbox also waits for slow targets.
     """
+    shard = cleanup.shard
     try:
         client = await get_client()
-        if isinstance(machine, SqlMachine):
-            await client.txn.sweep_overdue(shard, overdue)
-        else:
-            await getattr(client, machine.name).sweep(shard)
+        match cleanup.kind:
+            case Kind.OUTBOX_ENTRY if waits_for_all:
+                await client.txn.deliver_outbox(shard)
+            case Kind.OUTBOX_ENTRY:
+                await client.txn.deliver_to_reachable_shards(shard)
+            case Kind.INTENT:
+                intents = [Intent(id=txn_id, home=cleanup.primary) for txn_id in ids]
+                await client.txn.resolve_intents(shard, intents, abort_after_s=0)
+            case Kind.EXPIRED_DECISIONS:
+                await client.txn.delete_expired_decisions(shard)
+            case Kind.OPEN_TRANSACTIONS:
+                await getattr(client, cleanup.service).sweep(shard)
     except Exception as error:
         log.warning("cleanup failed", shard=shard, error=str(error))
 
@@ -165,11 +227,13 @@ async def finish_now(replica: Replica, get_client: GetClient) -> bool:
     Undecided intents are aborted. A stream's transaction stays open until it is decided or times out.
     """
     had_work = False
-    for machine in replica.applier.machines.values():
+    for service, machine in list(replica.applier.machines.items()):
         is_database = isinstance(machine, SqlMachine)
         if not is_database and not hasattr(machine, "has_open_transactions"):
             continue
-        if unfinished := _list_unfinished_work(machine, replica).keys() - {EXPIRED_DECISIONS_ID}:
-            await _clean_up(get_client, replica.shard, machine, unfinished)
-            had_work |= is_database
+        unfinished = _list_unfinished_work(machine, replica)
+        unfinished.pop(Work(Kind.EXPIRED_DECISIONS), None)
+        cleanups = _group_into_cleanups(replica.shard, service, unfinished).items()
+        await asyncio.gather(*(_clean_up(get_client, cleanup, ids, waits_for_all=True) for cleanup, ids in cleanups))
+        had_work |= is_database and bool(unfinished)
     return had_work

@@ -1,0 +1,150 @@
+"""A shard that is down delays only the deliveries and the transactions that need it."""
+
+import asyncio
+
+import pytest
+
+from tenfold.client.queue import put_op, send_op
+from tenfold.client.txn.outbox import PATIENCE_S
+from tenfold.cluster.errors import TenfoldError
+from tenfold.node.engines.database import outbox
+from tenfold.node.engines.database.database import Database
+from tenfold.node.engines.database.outbox import OutboxReader
+from tenfold.proto.gen.txn_pb2 import Txn, TxnQuery
+from tests.node.engines.database.store_world import StoreWorld
+from tests.node.engines.two_phase_commit.delivery_world import (
+    SHARDS,
+    DeliveryWorld,
+    fail_jobs,
+    name_in,
+    wait_for_bodies,
+)
+
+pytestmark = pytest.mark.virtual_time
+
+BODIES = [b"%d" % number for number in range(25)]
+
+
+@pytest.fixture(autouse=True)
+def small_pages(monkeypatch):
+    monkeypatch.setattr(outbox, "LISTED_ENTRIES_MAX", 10)
+    monkeypatch.setattr(outbox, "INDEXED_ENTRIES_MAX", 15)
+
+
+def act_as_release_0_10_0(monkeypatch, *, when_listing):
+    """Make leaders ignore the fields that 0.10.0 does not know: in SENT, and perhaps also in the listing before it."""
+    list_entries, trim_outbox = OutboxReader.list_entries, Database.trim_outbox
+
+    def list_oldest(reader, query, answer):
+        list_entries(reader, TxnQuery(kind=TxnQuery.LEFT), answer)
+        answer.can_skip = False
+
+    if when_listing:
+        monkeypatch.setattr(OutboxReader, "list_entries", list_oldest)
+    monkeypatch.setattr(
+        Database,
+        "trim_outbox",
+        lambda database, last_delivered, further_numbers: trim_outbox(database, last_delivered, ()),
+    )
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("deliverer", ["client", "leader"])
+async def test_dead_letters_pass_those_for_a_shard_that_is_down(deliverer):
+    async with DeliveryWorld() as world, world.client() as client:
+        stuck, passing = name_in(world.lost, "stuck"), name_in(world.healthy, "passing")
+        await world.crash(world.victim)
+        if deliverer == "leader":  # as for a client without the right to deliver
+            client.txn.start_outbox_delivery = lambda *shards: None
+        await fail_jobs(client, name_in(world.source, "mails"), stuck, BODIES)
+        await fail_jobs(client, name_in(world.source, "orders"), passing, BODIES)
+        if deliverer == "client":
+            assert await wait_for_bodies(client, passing, len(BODIES), timeout_s=1) == BODIES
+        async with world.sweeping():
+            if deliverer == "leader":
+                assert await wait_for_bodies(client, passing, len(BODIES), timeout_s=2) == BODIES
+            await world.advance_time(11)  # The first attempt at the lost shard has failed by now.
+            await fail_jobs(client, name_in(world.source, "orders"), passing, [b"late"])
+            assert await wait_for_bodies(client, passing, 1, timeout_s=1.5) == [b"late"]
+
+            await world.start(world.victim)
+            assert await wait_for_bodies(client, stuck, len(BODIES), timeout_s=15) == BODIES
+            await world.until(lambda: not world.unfinished().numbers, "the outbox is empty")
+        assert [await client.queue.receive(queue) for queue in (stuck, passing)] == [None, None]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("when_listing", [True, False])
+async def test_a_leader_of_an_earlier_release_loses_and_repeats_nothing(monkeypatch, when_listing):
+    """Without `when_listing`, that leader takes over between a listing and its SENT."""
+    async with DeliveryWorld() as world, world.client() as client:
+        stuck, passing = name_in(world.lost, "stuck"), name_in(world.healthy, "passing")
+        await world.crash(world.victim)
+        client.txn.start_outbox_delivery = lambda *shards: None
+        for body in BODIES[:4]:
+            await fail_jobs(client, name_in(world.source, "orders"), passing, [body])
+            await fail_jobs(client, name_in(world.source, "mails"), stuck, [body])
+        act_as_release_0_10_0(monkeypatch, when_listing=when_listing)
+        with pytest.raises(TenfoldError):
+            await client.txn.deliver_outbox(world.source)
+        await world.start(world.victim)
+        await world.wait_for_leader(world.lost)
+        await client.txn.deliver_outbox(world.source)
+        assert not world.unfinished().numbers
+        for queue in stuck, passing:
+            assert [message.body for message in await client.queue.receive(queue, count=99)] == BODIES[:4]
+
+
+@pytest.mark.long
+async def test_a_call_that_empties_the_outbox_waits_for_a_slow_target():
+    async with DeliveryWorld() as world, world.client() as client:
+        slow = name_in(world.lost, "slow")
+        await world.crash(world.victim)
+        client.txn.start_outbox_delivery = lambda *shards: None
+        await fail_jobs(client, name_in(world.source, "mails"), slow, BODIES)
+        delivery = asyncio.ensure_future(client.txn.deliver_outbox(world.source))
+        await world.advance_time(4 * PATIENCE_S)
+        assert not delivery.done()
+        await world.start(world.victim)
+        await delivery
+        assert [message.body for message in await client.queue.receive(slow, count=99)] == BODIES
+
+
+@pytest.mark.long
+async def test_abandoned_transaction_is_resolved_behind_work_for_a_shard_that_is_down():
+    async with DeliveryWorld() as world, world.client() as client:
+        await world.crash(world.victim)
+        await fail_jobs(client, name_in(world.source, "mails"), name_in(world.lost, "stuck"), BODIES)
+
+        async def prepare(txn_id, primary):
+            key = name_in(world.source, f"{txn_id.decode()}-")
+            step = Txn(step=Txn.PREPARE, id=txn_id, home=primary, ops=[put_op(key, "x")])
+            assert not (await client.txn.send(world.source, step, client.txn.deadline(5))).code
+            return key
+
+        await asyncio.gather(*(prepare(b"a%d" % number, world.lost) for number in range(101)))
+        async with world.sweeping():
+            await world.advance_time(2)
+            key = await prepare(b"z", world.healthy)
+            await client.txn.send(world.healthy, Txn(id=b"z", shards=[world.source]), client.txn.deadline(5))
+            await world.advance_time(2)
+            assert await client.kv.get(key) is not None
+
+
+async def test_listing_does_not_read_the_backlog_of_a_skipped_target_again():
+    world = StoreWorld("queue")
+    world.txn(Txn())
+    database = world.leader._leader.connection.application
+    for shard in [1] * 60 + [2, 1, 3]:
+        database.enqueue_outbox(send_op(name_in(shard, "q"), b""))
+    world.txn(Txn())
+    query = TxnQuery(kind=TxnQuery.LEFT, skipped_shards=[1], shard_count=SHARDS)
+
+    def list_page():
+        page = world.follower.query(query, world.follower_view, world.now_ms)
+        return list(page.numbers), page.more
+
+    assert [list_page() for _ in range(6)] == [([], True)] * 4 + [([61, 63], False)] * 2
+    world.txn(Txn(step=Txn.SENT, numbers=[0], further_numbers=[61]))
+    assert list_page() == ([63], False)
+    assert list(world.unfinished_work().numbers) == list(range(1, 11))
