@@ -64,6 +64,9 @@ BENCH_FOLDERS = {
 }
 """The modules that were directly in `tenfold.bench` in 0.8.0, by the package that has them now."""
 
+SERVICE_FOLDERS = "blob cache edge graph items kv lock mongodb queue search sql stream zookeeper"
+"""The folders that were in `chaos/selftest/workloads` in 0.10.0."""
+
 MOVED_TREES = {
     "tenfold.chaos.sim.bugs": "tenfold.chaos.selftest.bugs",
     "tenfold.chaos.selftest.sim.bugs": "tenfold.chaos.selftest.bugs",
@@ -72,6 +75,10 @@ MOVED_TREES = {
     **{
         f"tenfold.chaos.{name}": f"tenfold.chaos.selftest.{name}"
         for name in ("checkers", "experiment", "history", "sim", "workloads")
+    },
+    **{
+        f"tenfold.chaos.selftest.workloads.{name}": f"tenfold.chaos.selftest.services.{name}"
+        for name in SERVICE_FOLDERS.split()
     },
     "tenfold.bench.runs": "tenfold.bench.studies.diff",
     "tenfold.bench.saturation": "tenfold.bench.studies.load",

@@ -107,7 +107,7 @@ class LockFacts(msgspec.Struct, omit_defaults=True, gc=False):
     """The fencing token."""
     mode: str = ""
     fence: str = ""
-    """In a write under a lock: how the shard checks its token; see `workloads/lock/holds.py`."""
+    """In a write under a lock: how the shard checks its token; see `services/lock/holds.py`."""
     capacity: int = 0
     permits: int = 0
     ttl_ms: int = 0
@@ -127,7 +127,7 @@ class LockFacts(msgspec.Struct, omit_defaults=True, gc=False):
     remaining_ms: int = 0
     """In the change feed: what was left of the lease at the grant."""
     census: Json = None
-    """A listing of a shard's locks; see `workloads/lock/clients/census.py`."""
+    """A listing of a shard's locks; see `services/lock/clients/census.py`."""
     reentrant: bool = False
     lacks_renewals: bool = msgspec.field(default=False, name="kept")
     """Only in histories of version 0.1: a client renews the lease, and the renewals are not recorded."""

@@ -12,7 +12,7 @@ from tenfold.chaos.programs.runtime.process_run import Failure, ProcessRun
 from tenfold.chaos.selftest.history import parse_history
 from tenfold.chaos.selftest.verdict import check_history
 from tenfold.client.cli.output import run_app
-from tests.chaos.selftest.workloads.lock.script import Script
+from tests.chaos.selftest.services.lock.script import Script
 
 EXPERIMENT = Experiment(name="tickets", directory=Path(), seed=1)
 

@@ -46,6 +46,11 @@ def test_what_a_workload_imports_keeps_its_released_name(module, name):
     assert hasattr(old, name)
 
 
+@pytest.mark.parametrize("package", ["tenfold.chaos.workloads", "tenfold.chaos.selftest.workloads"])
+def test_the_workload_of_a_service_keeps_its_released_names(package):
+    assert import_module(f"{package}.kv.workload") is import_module("tenfold.chaos.selftest.services.kv.workload")
+
+
 def test_a_missing_module_below_a_moved_package_is_reported_by_its_old_name():
     with pytest.raises(ModuleNotFoundError, match=r"tenfold\.chaos\.workloads\.absent"):
         import_module("tenfold.chaos.workloads.absent")

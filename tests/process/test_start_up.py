@@ -97,7 +97,7 @@ def test_an_experiment_imports_only_its_own_workloads(tmp_path, line, workloads)
     folders = {
         module.rpartition(".")[2]
         for module in modules
-        if module.startswith("tenfold.chaos.selftest.workloads.") and (REPOSITORY / module.replace(".", "/")).is_dir()
+        if module.startswith("tenfold.chaos.selftest.services.") and (REPOSITORY / module.replace(".", "/")).is_dir()
     }
     assert folders & {*workloads_with("workload"), *workloads_with("experiment")} == set(workloads.split(","))
 

@@ -51,9 +51,9 @@ VIOLATIONS = [
     ("core", "chaos/cli.py", "import tenfold.chaos.programs", "tenfold.chaos.programs"),
     (
         "workloads",
-        "chaos/selftest/workloads/kv/workload.py",
-        "import tenfold.chaos.selftest.workloads.sql",
-        "tenfold.chaos.selftest.workloads.sql",
+        "chaos/selftest/services/kv/workload.py",
+        "import tenfold.chaos.selftest.services.sql",
+        "tenfold.chaos.selftest.services.sql",
     ),
     ("pure-explorer", "chaos/programs/gating/scheduler.py", "import time", "time"),
     (

@@ -23,7 +23,7 @@ def engines():
 
 def missing_parts(engine, paths):
     name = OTHER_NAMES.get(engine, engine)
-    folders = [f"client/cli/commands/{name}/", f"chaos/selftest/workloads/{name}/"]
+    folders = [f"client/cli/commands/{name}/", f"chaos/selftest/services/{name}/"]
     if engine not in ("graph", "postgres"):  # their clients are the drivers of Neo4j and Postgres
         folders.append(f"client/{name}/")
     return [folder for folder in folders if not any(path.startswith(folder) for path in paths)]
@@ -35,5 +35,5 @@ def test_a_service_has_a_client_commands_and_a_workload(engine):
 
 
 def test_a_missing_part_is_reported():
-    paths = ["client/kv/__init__.py", "chaos/selftest/workloads/kv/workload.py"]
+    paths = ["client/kv/__init__.py", "chaos/selftest/services/kv/workload.py"]
     assert missing_parts("kv", paths) == ["client/cli/commands/kv/"]

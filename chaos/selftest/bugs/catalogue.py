@@ -1,13 +1,11 @@
 """The catalogue of all planted bugs, by name.
 
 A planted bug is a deliberate mistake that is patched into the production code, to check that the harness detects it.
-Each module in this package and in `services` lists its bugs in `BUGS`. So may a `bugs.py` in the folder of a workload.
+Each module in this package lists its bugs in `BUGS`, and so does the `bugs.py` in the folder of a service.
 """
 
 from __future__ import annotations
 
-from importlib import import_module
-from pkgutil import iter_modules
 from types import MappingProxyType
 
 from tenfold.chaos.selftest.bugs import (
@@ -19,7 +17,6 @@ from tenfold.chaos.selftest.bugs import (
     members,
     pages,
     reads,
-    services,
     sessions,
     storage,
     time,
@@ -29,7 +26,6 @@ from tenfold.chaos.selftest.bugs import (
 from tenfold.chaos.selftest.bugs.patch import Bug
 from tenfold.chaos.selftest.workloads.registry import load_modules
 
-_SERVICES = [import_module(f"{services.__name__}.{module.name}") for module in iter_modules(services.__path__)]
 MODULES = (
     log,
     votes,
@@ -40,7 +36,6 @@ MODULES = (
     members,
     failovers,
     health,
-    *_SERVICES,
     *load_modules("bugs").values(),
     pages,
     transactions,

@@ -24,7 +24,7 @@ from tenfold.proto.gen.kv_pb2 import KvCompare
 from tenfold.proto.gen.mongodb_pb2 import MongoView
 from tenfold.proto.gen.zookeeper_pb2 import ZkRequest
 
-ROW_LISTS = "tenfold.chaos.selftest.workloads.sql.append_postgres.workload:RowLists"
+ROW_LISTS = "tenfold.chaos.selftest.services.sql.append_postgres.workload:RowLists"
 ORIGINAL_READ_AND_WRITE = Store._read_and_write
 ORIGINAL_COMPARISON_HOLDS = kv.KvMachine._comparison_holds
 ORIGINAL_IS_UNCHANGED = Executor.is_unchanged

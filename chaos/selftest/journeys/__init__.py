@@ -11,5 +11,6 @@ ledger.py     compares what a consumer gets with what was written
 link.py       disconnects one client
 runner.py     runs the journeys, and records their results
 findings.py   turns those results into the results of guarantees
-services/     the journeys themselves
+
+The journeys themselves are in `services/NAME/journeys.py`.
 """

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import importlib
 from collections.abc import Iterable, Sequence
 from types import MappingProxyType
 from typing import TYPE_CHECKING
 
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.sequences.catalog import services_of
+from tenfold.chaos.selftest.workloads.registry import load_modules
 
 if TYPE_CHECKING:
     from tenfold.chaos.selftest.journeys.journey import Program
@@ -62,5 +62,5 @@ def long_calls_of(workloads: Iterable[str]) -> dict[str, Guarantee]:
 
 
 def load_journeys(service: str) -> Sequence[Program]:
-    programs: Sequence[Program] = importlib.import_module(f"{__package__}.services.{service}").JOURNEYS
+    programs: Sequence[Program] = load_modules("journeys")[service].JOURNEYS
     return programs

@@ -5,7 +5,7 @@ A *sequence* is a list of random operations, its *steps*, on a few objects that 
 must the objects' contents after each fault. The twin takes the place of the reference models in Bornholt et al., "Using
 Lightweight Formal Methods to Validate a Key-Value Storage Node in Amazon S3" (SOSP 2021).
 
-table.py, tables/   the operations of each service
+table.py            a table of operations; each service has its own in `services/NAME/operations.py`
 generator.py        draws the steps of a sequence
 orders.py           counts the orders of operations, faults and retries
 turns.py            limits how many sequences take a step at once

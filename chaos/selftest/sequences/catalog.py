@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import importlib
 from collections.abc import Iterable
 from types import MappingProxyType
 from typing import TYPE_CHECKING
 
 from tenfold.chaos.selftest.checkers.guarantees import SERVICE_BY_WORKLOAD, Guarantee
+from tenfold.chaos.selftest.workloads.registry import load_modules
 
 if TYPE_CHECKING:
     from tenfold.chaos.selftest.sequences.table import Table
@@ -58,4 +58,4 @@ def load_tables(workloads: Iterable[str]) -> list[type[Table]]:
     """Import the tables of these workloads' services, and those of their protocols."""
     workloads = list(workloads)
     modules = [*services_of(workloads), *(name for name in workloads if name in PROTOCOLS_WITH_TABLES)]
-    return [table for name in modules for table in importlib.import_module(f"{__package__}.tables.{name}").TABLES]
+    return [table for name in modules for table in load_modules("operations")[name].TABLES]

@@ -1,4 +1,4 @@
-"""Workloads, one folder per service. `registry` finds them, and `generic` has the parts that they share.
+"""What the workloads in `services` share: `registry` finds them, and `generic` has their common parts.
 
 A register is a key that clients put, get and compare-and-set.
 """

@@ -1,12 +1,9 @@
-"""Finds the workloads by searching this package's folders, so that a new workload needs no entry in a list.
+"""Finds the workloads by searching the folders in `services`, so that a new workload needs no entry in a list.
 
 A workload is a set of clients that exercise one service during a chaos run, together with the checker of their results.
 
 A folder is named after its workload. A workload that uses a third-party client is in a subfolder of its service, such
-as `queue/sqs`. A folder may contain any of these modules:
-
-workload.py    `WORKLOAD`: the workload and its checker
-experiment.py  the workload's command under `chaos run`: the help text, `DEFAULTS` and `HIDDEN_OPTIONS`
+as `queue/sqs`. `services/__init__.py` lists the modules of a folder.
 
 The simulator's own workloads are found in the same way, in `sim/services`. A name that ends with `.py` is a user's
 workload file, which `user/` runs.
@@ -36,7 +33,8 @@ SIMULATED_FILE_FAULTS = f"{FILE_FAULTS},lost-reply:client,late-request:client"
 """Each of these takes a whole deadline, which is too much of a real run."""
 
 _ROOT = Path(__file__).parent.parent
-_SEARCHED_PACKAGES = ("workloads", "sim/services")
+_SEARCHED_PACKAGES = ("services", "sim/services", "workloads")
+"""Up to 0.10.0, the manual had users put their own folders into the last."""
 
 
 def _module_names(module_name: str) -> dict[str, str]:

@@ -7,7 +7,7 @@ import pytest
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.history import parse_history
 from tenfold.chaos.selftest.verdict import check_history
-from tests.chaos.selftest.workloads.lock.script import Script
+from tests.chaos.selftest.services.lock.script import Script
 
 
 def check_run_of_one_second(error, lag_ms):

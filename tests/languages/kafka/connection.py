@@ -4,7 +4,7 @@ import socket
 import time
 from datetime import timedelta
 
-from tenfold.chaos.selftest.workloads.stream.kafka.protocol import decode_response, encode_request, error_codes
+from tenfold.chaos.selftest.services.stream.kafka.protocol import decode_response, encode_request, error_codes
 from tenfold.node.protocols.kafka.messages import ApiKey
 
 TIMEOUT = timedelta(seconds=30)

@@ -12,6 +12,7 @@ The simulator is imported inside the functions so that `tenfold --help` starts q
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Iterator, Sequence
 from itertools import count
@@ -40,7 +41,7 @@ OTHERS_EVERY = 4
 """If a bug names a fault profile, one in this many seeds still comes from the other profiles."""
 REASON_CHARACTERS_MAX = 200
 LOCATION_CHARACTERS_MAX = 100
-PATCH_PATH = "chaos/selftest/bugs/"
+PATCH_PATH = re.compile(r"chaos/selftest/(bugs/|services/[\w/]+/bugs\.py)")
 """Matches the files that contain planted bugs."""
 
 
@@ -228,7 +229,7 @@ def check_patch(bug: Bug, reasons: Sequence[str]) -> None:
     for reason in reasons:
         last_line = reason.rstrip().rpartition("\n")[2]
         is_interface_error = last_line.startswith(("TypeError", "AttributeError", "NameError", "ImportError"))
-        is_in_patch = PATCH_PATH in reason
+        is_in_patch = PATCH_PATH.search(reason)
         assert not (is_interface_error and is_in_patch), f"the patch of {bug.name} does not fit the code: {reason}"
 
 

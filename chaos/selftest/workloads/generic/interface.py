@@ -4,7 +4,7 @@ A workload is a set of clients that use the cluster while faults are injected. T
 history, in which the workload's checker then looks for violations of the service's guarantees. Some workloads run their
 clients in child processes, which are called workers.
 
-Each `chaos/selftest/workloads/NAME/workload.py` defines a `WorkloadSpec` called `WORKLOAD`, which `registry` finds.
+Each `chaos/selftest/services/NAME/workload.py` defines a `WorkloadSpec` called `WORKLOAD`, which `registry` finds.
 """
 
 from __future__ import annotations

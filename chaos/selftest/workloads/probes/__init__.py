@@ -12,5 +12,5 @@ runner.py      starts a trial of every probe for each staged failover
 calls.py       records the calls of a trial
 findings.py    turns the recorded outcomes into the results of guarantees
 
-Each service lists its probes in `workloads/SERVICE/probes.py`, and those of the background in `background.py`.
+Each service lists its probes in `services/SERVICE/probes.py`, and those of the background in `background.py`.
 """

@@ -5,6 +5,7 @@ A call counts only if they make it themselves, and not if it is a step of anothe
 """
 
 import inspect
+import re
 import sys
 from functools import wraps
 
@@ -31,7 +32,7 @@ OWNERS = {name: classes[0] for name, classes in (CLASSES | RETURNED).items()} | 
 }
 SEQUENCES = {"queue": 3}
 """One sequence may receive no message, and then has none to extend or release. The bare run has at least sixteen."""
-CALLERS = ("tenfold.chaos.selftest.journeys.", "tenfold.chaos.selftest.sequences.")
+CALLERS = re.compile(r"tenfold\.chaos\.selftest\.(journeys\.|sequences\.|services\..*\.(journeys|operations)$)")
 LOW_LEVEL_METHODS = {f"{owner}.{name}" for owner, names in EXCLUDED[LOW_LEVEL].items() for name in names.split()}
 NOT_CALLED = {
     "It sends no request.": "blob.presign",
@@ -59,7 +60,7 @@ def public_methods(service):
 def spy_on(method, full_name, called):
     @wraps(method)
     def spy(*arguments, **keywords):
-        if sys._getframe(1).f_globals["__name__"].startswith(CALLERS):
+        if CALLERS.match(sys._getframe(1).f_globals["__name__"]):
             called.add(full_name)
         return method(*arguments, **keywords)
 

@@ -5,7 +5,12 @@ import pytest
 from tenfold.chaos.selftest.bugs.catalogue import ALL_BUGS
 from tenfold.chaos.selftest.bugs.patch import inject_bug
 from tenfold.chaos.selftest.journeys.catalog import LONG_CALLS
-from tenfold.chaos.selftest.journeys.services import blob, cache, kv, lock, queue, stream
+from tenfold.chaos.selftest.services.blob import journeys as blob
+from tenfold.chaos.selftest.services.cache import journeys as cache
+from tenfold.chaos.selftest.services.kv import journeys as kv
+from tenfold.chaos.selftest.services.lock import journeys as lock
+from tenfold.chaos.selftest.services.queue import journeys as queue
+from tenfold.chaos.selftest.services.stream import journeys as stream
 from tests.chaos.selftest.journeys.simulation import simulate
 
 pytestmark = pytest.mark.long

@@ -8,8 +8,8 @@ from tenfold.chaos.selftest.sequences import generator, turns
 from tenfold.chaos.selftest.sequences.dice import Conditions, Dice
 from tenfold.chaos.selftest.sequences.orders import AGAIN, FAULT, OrderCounts, orders_of_repetition
 from tenfold.chaos.selftest.sequences.steps import RETRY
-from tenfold.chaos.selftest.sequences.tables.queue import Queues
 from tenfold.chaos.selftest.sequences.turns import Turns
+from tenfold.chaos.selftest.services.queue.operations import Queues
 
 
 def new_generator(seed, counts, *, can_retry):

@@ -11,7 +11,7 @@ from tenfold.chaos.selftest.bugs.patch import inject_bug
 from tenfold.chaos.selftest.sequences import generator
 from tenfold.chaos.selftest.sequences.steps import Step
 from tenfold.chaos.selftest.sequences.table import VARIANTS
-from tenfold.chaos.selftest.sequences.tables import kv
+from tenfold.chaos.selftest.services.kv import operations as kv
 from tenfold.chaos.selftest.sim import case as cases
 from tenfold.chaos.selftest.sim import run as simulation
 from tenfold.chaos.selftest.sim.faults.schedule import kinds_for_seed

@@ -9,7 +9,7 @@ from tenfold import LocalCluster
 from tenfold.chaos.selftest.sequences import dice
 from tenfold.chaos.selftest.sequences.catalog import load_tables
 from tenfold.chaos.selftest.sequences.table import Side
-from tenfold.chaos.selftest.sequences.tables.redis_commands import draw_command
+from tenfold.chaos.selftest.services.cache.redis_commands import draw_command
 from tenfold.client.cache.connection import Connection
 from tenfold.client.clusters import create_client
 from tenfold.client.lock.arguments import LockOptions

@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from tenfold.chaos.selftest.checkers.situations import count_situations
+from tenfold.chaos.selftest.services.cache.races.databases import CACHE_PUTS, CACHE_READS, DATABASES, mode_of
 from tenfold.chaos.selftest.sim.commands.settings import Settings
 from tenfold.chaos.selftest.sim.run import Options, Run
-from tenfold.chaos.selftest.workloads.cache.races.databases import CACHE_PUTS, CACHE_READS, DATABASES, mode_of
 from tests.chaos.selftest.sim.seeds import find_bug
 
 

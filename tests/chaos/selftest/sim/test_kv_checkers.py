@@ -3,8 +3,8 @@
 import asyncio
 
 from tenfold.chaos.selftest.history import Operation
-from tenfold.chaos.selftest.workloads.kv.side_checks import StaleRead, check_stale_reads
-from tenfold.chaos.selftest.workloads.kv.watcher import Watcher
+from tenfold.chaos.selftest.services.kv.side_checks import StaleRead, check_stale_reads
+from tenfold.chaos.selftest.services.kv.watcher import Watcher
 from tenfold.client.kv.watch import Change, WatchEvent
 from tenfold.cluster.errors import Code, TenfoldError
 

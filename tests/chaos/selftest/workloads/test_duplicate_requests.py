@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from tenfold.chaos.selftest.services.stream.workload import StreamChannel
 from tenfold.chaos.selftest.workloads.generic.clients import combined_error
-from tenfold.chaos.selftest.workloads.stream.workload import StreamChannel
 from tenfold.cluster.errors import Code, TenfoldError
 
 

@@ -5,9 +5,9 @@ from unittest.mock import AsyncMock, MagicMock, Mock
 import pytest
 
 from tenfold.chaos.nemesis.failover import Failover
+from tenfold.chaos.selftest.services.queue.probes import REDELIVERED
 from tenfold.chaos.selftest.workloads.probes import runner
 from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Probe, Violated
-from tenfold.chaos.selftest.workloads.queue.probes import REDELIVERED
 
 
 @pytest.mark.parametrize(("error", "trials"), [(None, 3), (NoOccasion("too late"), 3), (Violated("lost"), 1)])

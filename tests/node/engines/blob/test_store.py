@@ -11,7 +11,7 @@ import random
 import pytest
 
 from tenfold.chaos.selftest.bugs.patch import inject_bug
-from tenfold.chaos.selftest.bugs.services import blob as bugs
+from tenfold.chaos.selftest.services.blob import bugs
 from tenfold.client.blob import Blob
 from tenfold.cluster.formats.record_batches import murmur2, unpack
 from tenfold.node.engines.blob import references

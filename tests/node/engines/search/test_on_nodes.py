@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from tenfold.chaos.selftest.services.search.workload import DocumentRegisters
 from tenfold.chaos.selftest.sim.services.search.simulation import NOWHERE, MemoryIndex
-from tenfold.chaos.selftest.workloads.search.workload import DocumentRegisters
 from tenfold.node.engines.search import indexer, node_indexers
 from tenfold.node.engines.search.node_indexers import NodeIndexers
 from tenfold.proto.gen.search_pb2 import SearchQuery

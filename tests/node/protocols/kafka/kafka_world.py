@@ -4,7 +4,7 @@ from contextlib import asynccontextmanager
 from datetime import timedelta
 from types import SimpleNamespace
 
-from tenfold.chaos.selftest.workloads.stream.kafka.protocol import decode_response, encode_request, error_codes
+from tenfold.chaos.selftest.services.stream.kafka.protocol import decode_response, encode_request, error_codes
 from tenfold.cluster.formats.record_batches import HEADER, _encode_batch, pack, read_header
 from tenfold.node.engines.stream.group_coordinator import GroupCoordinator
 from tenfold.node.protocols.kafka.api import Caller

@@ -8,7 +8,7 @@ import time
 import pytest
 from kio.schema.errors import ErrorCode
 
-from tenfold.chaos.selftest.workloads.stream.kafka.protocol import encode_request, error_codes
+from tenfold.chaos.selftest.services.stream.kafka.protocol import encode_request, error_codes
 from tenfold.cluster.formats.record_batches import HEADER, is_valid_batch, unpack
 from tenfold.node.protocols.kafka.configs import TOPIC_CONFIGS, Operation
 from tenfold.node.protocols.kafka.messages import ApiKey

@@ -8,7 +8,7 @@ import pytest
 from kio.index import load_request_schema
 from kio.schema.errors import ErrorCode
 
-from tenfold.chaos.selftest.workloads.stream.kafka.protocol import build_message
+from tenfold.chaos.selftest.services.stream.kafka.protocol import build_message
 from tenfold.node.protocols.kafka import fields
 from tenfold.node.protocols.kafka.endpoint import build_apis
 from tenfold.node.protocols.kafka.errors import KafkaError

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 import pytest
 from kio.index import load_request_schema
 
-from tenfold.chaos.selftest.workloads.stream.kafka.protocol import decode_response, error_codes
+from tenfold.chaos.selftest.services.stream.kafka.protocol import decode_response, error_codes
 from tenfold.node.protocols.kafka.endpoint import build_apis
 from tenfold.node.protocols.kafka.errors import KafkaError
 from tenfold.node.protocols.kafka.messages import ApiKey, encode_response

@@ -9,9 +9,9 @@ from __future__ import annotations
 from types import MappingProxyType
 
 from tenfold.chaos.selftest.bugs.patch import Patch
+from tenfold.chaos.selftest.services.blob.workload import WORKLOAD
 from tenfold.chaos.selftest.sim.services.blob.sidecar import BlobSidecar
 from tenfold.chaos.selftest.sim.workloads.base import DATABASE_RANGES, SimulatedWorkload
-from tenfold.chaos.selftest.workloads.blob.workload import WORKLOAD
 from tenfold.client.blob import bodies
 from tenfold.cluster.formats import chunks as chunk_format
 from tenfold.cluster.formats.chunks import BLOCK_BYTES

@@ -5,11 +5,11 @@ from __future__ import annotations
 from functools import partial
 from types import MappingProxyType
 
+from tenfold.chaos.selftest.services.cache.races.checker import GUARANTEES, check_races
+from tenfold.chaos.selftest.services.cache.races.clients import VALUE_BYTES, RacingWriters
+from tenfold.chaos.selftest.services.cache.races.databases import DATABASES, Database
 from tenfold.chaos.selftest.sim.services.cache.sidecar import CACHE_PATCHES, SMALL_PAGES, ForgetfulCacheSidecar
 from tenfold.chaos.selftest.sim.workloads.base import DATABASE_RANGES, SimulatedWorkload
-from tenfold.chaos.selftest.workloads.cache.races.checker import GUARANTEES, check_races
-from tenfold.chaos.selftest.workloads.cache.races.clients import VALUE_BYTES, RacingWriters
-from tenfold.chaos.selftest.workloads.cache.races.databases import DATABASES, Database
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadSpec
 
 LARGE_DATABASE = Database(14, "none", max_memory=1 << 20, label="large-")

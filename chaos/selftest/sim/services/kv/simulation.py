@@ -7,7 +7,7 @@ It has three parts, which run in simulated client processes while faults are inj
 - A watcher, which follows the changes of all keys. A key's version is the index of the log entry that wrote it.
 - The side checks of counters, TTLs, atomic writes and stale reads (`side_checks.py`).
 
-The watcher and the side checks are in `workloads/kv`, because they run on real processes too.
+The watcher and the side checks are in `services/kv`, because they run on real processes too.
 """
 
 from __future__ import annotations
@@ -19,6 +19,10 @@ from itertools import cycle
 from types import MappingProxyType
 
 from tenfold.chaos.base.verdicts import Verdict
+from tenfold.chaos.selftest.services.kv.probes import APPLIED_ONCE, ATOMIC, DURABLE, EXPIRES
+from tenfold.chaos.selftest.services.kv.side_checks import SideChecks, check_stale_reads
+from tenfold.chaos.selftest.services.kv.watcher import Watcher
+from tenfold.chaos.selftest.services.kv.workload import WORKLOAD
 from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.knobs import NO_RANGES
 from tenfold.chaos.selftest.sim.oracles.failures import Failure, FailureKind
@@ -27,10 +31,6 @@ from tenfold.chaos.selftest.sim.workloads.base import SimulatedWorkload
 from tenfold.chaos.selftest.workloads.generic.clients import TaskStarter
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext
 from tenfold.chaos.selftest.workloads.generic.register import RegisterOptions, RegisterWorkload, Store
-from tenfold.chaos.selftest.workloads.kv.probes import APPLIED_ONCE, ATOMIC, DURABLE, EXPIRES
-from tenfold.chaos.selftest.workloads.kv.side_checks import SideChecks, check_stale_reads
-from tenfold.chaos.selftest.workloads.kv.watcher import Watcher
-from tenfold.chaos.selftest.workloads.kv.workload import WORKLOAD
 from tenfold.node.placement.leadership_transfer import start_transfer
 
 CLIENT_CALLERS_PER_KEY = 5

@@ -24,10 +24,10 @@ from contextlib import asynccontextmanager
 from enum import Enum
 from typing import NamedTuple
 
+from tenfold.chaos.selftest.services.kv.side_checks import LINEARIZABLE_LEVELS
 from tenfold.chaos.selftest.sim.cluster import CLUSTER_ID, SimCluster
 from tenfold.chaos.selftest.sim.runtime.channel import SimChannel
 from tenfold.chaos.selftest.workloads.generic.clients import abandon_after, combined_error, raise_unexpected_error
-from tenfold.chaos.selftest.workloads.kv.side_checks import LINEARIZABLE_LEVELS
 from tenfold.client.core.batch import REPLY_GRACE_S
 from tenfold.client.core.retry import classify_failure, error_from_reply
 from tenfold.client.kv import Kv

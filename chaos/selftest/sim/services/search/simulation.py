@@ -16,10 +16,10 @@ from typing import Any, NamedTuple
 import msgspec
 
 from tenfold.chaos.selftest.bugs.patch import Patch
+from tenfold.chaos.selftest.services.search.workload import WORKLOAD
 from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.host import Host
 from tenfold.chaos.selftest.sim.workloads.base import SimulatedWorkload
-from tenfold.chaos.selftest.workloads.search.workload import WORKLOAD
 from tenfold.cluster.ports import Spawn
 from tenfold.node.app import Node
 from tenfold.node.engines.search import indexer, leases

@@ -25,19 +25,19 @@ from kio.schema.errors import ErrorCode
 
 from tenfold.chaos.selftest.bugs.patch import Patch
 from tenfold.chaos.selftest.checkers.delivery import ACKNOWLEDGE, RECEIVE, SEND
+from tenfold.chaos.selftest.services.stream.kafka.protocol import (
+    Response,
+    decode_response,
+    encode_request,
+    error_codes,
+)
+from tenfold.chaos.selftest.services.stream.kafka.workload import WORKLOAD
 from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.host import Host
 from tenfold.chaos.selftest.sim.workloads.base import SimulatedWorkload
 from tenfold.chaos.selftest.sim.workloads.sidecar import Sidecar
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, LogicalProcess
 from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, WorkloadContext
-from tenfold.chaos.selftest.workloads.stream.kafka.protocol import (
-    Response,
-    decode_response,
-    encode_request,
-    error_codes,
-)
-from tenfold.chaos.selftest.workloads.stream.kafka.workload import WORKLOAD
 from tenfold.client.stream import Stream, transactions
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.formats.record_batches import pack, partition_name

@@ -1,1 +1,0 @@
-"""The planted bugs of each service, which its workload must detect."""

@@ -1,1 +1,0 @@
-"""The journeys of each core service. A module lists them in `JOURNEYS`."""

@@ -1,1 +1,0 @@
-"""The tables of operations. Each module lists its own in `TABLES`."""

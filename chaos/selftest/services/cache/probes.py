@@ -1,0 +1,292 @@
+"""The guarantees of the durable Redis database, of a bound one and of the cache, each with its probe.
+
+A probe connects to each node's own Redis port. On the shared port, one node often accepts a whole burst of connections.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import random
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+
+from tenfold.chaos.selftest.checkers.guarantees import Guarantee
+from tenfold.chaos.selftest.services.cache.volatile_expiry import expire_cached_keys
+from tenfold.chaos.selftest.workloads.generic.clients import run_together
+from tenfold.chaos.selftest.workloads.generic.redis_pool import redis_pool
+from tenfold.chaos.selftest.workloads.probes import scenarios
+from tenfold.chaos.selftest.workloads.probes.scenarios import ADD_FAILOVERS, ADD_PAUSES
+from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Probe, Trial, expect
+from tenfold.client.cache.connection import Connection, RedisCommand, RedisReply
+from tenfold.client.cache.settings import durable_key_prefix
+from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.security.addresses import split_address
+
+DURABLE_DATABASE = 0
+BOUND_DATABASE = 1
+CONNECTIONS = 24
+"""Gives each node of a usual cluster several writers."""
+PAIR_CONNECTIONS = 6
+"""Two write pairs of keys, and the others watch a key."""
+FAILOVER_S_MIN = 0.5
+"""A staged failover leaves its shard without a working leader for at least this long."""
+
+cache_guarantee = partial(Guarantee, service="cache", advice=ADD_FAILOVERS)
+
+DURABLE = cache_guarantee(
+    "durable",
+    "A durable database loses nothing in a failover, not even a consumer group's pending entries.",
+    "Writes go on while the leader is cut off. `cache-fault-transparent` covers the values of every type.",
+    bug="cache-replies-before-commit",
+)
+LINEARIZABLE = cache_guarantee(
+    "linearizable",
+    "A read of a durable database sees every write that was acknowledged before it began.",
+    "A read reaches a deposed leader that was paused and cut off, after its successor has changed the key.",
+    advice=ADD_PAUSES,
+    bug="cache-reads-without-lease",
+    faults="pause",
+)
+APPLIED_ONCE = cache_guarantee(
+    "applied-once",
+    "A command that a node repeats at the new leader takes effect once.",
+    "Commands are in flight when the leader stops hearing its followers, just before it is killed.",
+    bug="cache-forgets-receipts",
+)
+ATOMIC = cache_guarantee(
+    "atomic",
+    "MULTI and scripts are atomic in a durable database, and a failover after WATCH does not hide a change.",
+    "Both write pairs of keys while the leader fails, and a watched key changes.",
+    bug="cache-runs-half-a-transaction",
+)
+EXPIRES = cache_guarantee(
+    "expires",
+    "A key of a durable database, such as a lock, expires, and not early.",
+    "A TTL spans a failover. It counts wall-clock time, so the run must have no clock faults.",
+    advice="use --faults kill without clock, which moves the time by which Redis keys expire",
+    bug="cache-expires-early",
+)
+VOLATILE_EXPIRES = cache_guarantee(
+    "volatile-expires",
+    "A key of the cache database expires when its TTL ends, by the clock of its node.",
+    "Keys get a TTL from five commands at a new leader, and are read together with its clock until they are gone.",
+    bug="cache-outlives-ttl",
+)
+INVALIDATED = cache_guarantee(
+    "invalidated",
+    "A bound database reads and writes through to the key-value store, where a write invalidates the cached copy.",
+    "A cached key is changed in the store before and after a failover.",
+    bug="cache-keeps-stale-copies",
+)
+NOT_CHECKED = (
+    "The elements of a blocking pop return if its reply cannot be written.",
+    "A write-back database loses only writes that a dead or deposed leader had not replicated.",
+    "Keyspace notifications and the invalidations of client-side caching arrive across a failover.",
+    "`load` calls its loader in one program at a time.",
+)
+
+PUSH_PAIR = b"redis.call('RPUSH', KEYS[1], ARGV[1]); redis.call('RPUSH', KEYS[2], ARGV[1])"
+
+
+def _command(text: str) -> RedisCommand:
+    return tuple(text.encode().split())
+
+
+async def run_redis(trial: Trial, text: str, database: int = DURABLE_DATABASE) -> RedisReply:
+    """Send a command, and again on another connection if that one fails."""
+    (reply,) = await redis_pool(trial.client).execute(database, _command(text))
+    return reply
+
+
+async def require_durable_database(trial: Trial) -> None:
+    if (await trial.client.cache.settings())[DURABLE_DATABASE].write != "durable":
+        raise NoOccasion(f"database {DURABLE_DATABASE} is not durable")
+
+
+@asynccontextmanager
+async def _connections(trial: Trial, count: int = 1, *, avoiding: str = "") -> AsyncIterator[dict[Connection, str]]:
+    """Open at least `count` connections to the durable database, and yield them with their nodes.
+
+    Each node except `avoiding` gets the same number. The connections never repeat a command.
+    """
+    await require_durable_database(trial)
+    addresses = await trial.own_addresses("redis")
+    addresses.pop(avoiding, None)
+    if not addresses:
+        raise NoOccasion("no other node serves Redis")
+    connections: dict[Connection, str] = {}
+
+    async def connect(node: str) -> None:
+        connections[await redis_pool(trial.client).connect(DURABLE_DATABASE, split_address(addresses[node]))] = node
+
+    try:
+        await run_together(map(connect, [*addresses] * math.ceil(count / len(addresses))))
+        yield connections
+    finally:
+        for connection in connections:
+            connection.writer.close()
+
+
+async def _read_list(trial: Trial, key: str) -> list[str]:
+    return [element.decode() for element in await run_redis(trial, f"LRANGE {key} 0 -1")]
+
+
+async def _push(connection: Connection, key: str, element: str) -> None:
+    await connection.execute(_command(f"RPUSH {key} {element}"))
+
+
+async def write_to_doomed_leader(trial: Trial) -> None:
+    key = trial.new_name()
+    async with _connections(trial, CONNECTIONS) as connections:
+        writers = [partial(_push, connection, key) for connection in connections]
+        acknowledged = await scenarios.write_through_failover(trial, writers, scenarios.POLL_S)
+    scenarios.require_all(acknowledged, set(await _read_list(trial, key)))
+
+
+async def read_from_deposed_leader(trial: Trial) -> None:
+    """Every node is asked, because the others may still pass a read on to the old leader."""
+    key = trial.new_name()
+
+    async def read(connection: Connection) -> None:
+        with suppress(TenfoldError, ConnectionError):  # An error is a refusal, and so is a node that hangs up.
+            (value,) = await connection.execute(_command(f"GET {key}"))
+            expect(value, b"new", f"while a deposed leader was cut off, the reply to GET {key}")
+
+    async with _connections(trial) as connections:
+        await run_redis(trial, f"SET {key} old")
+        await trial.fail_over()
+        running = [connection for connection, node in connections.items() if node != trial.victim]
+        if not running or trial.victim not in connections.values():
+            raise NoOccasion("the probe was not connected to both the deposed leader and another node")
+        await running[0].execute(_command(f"SET {key} new"))
+        trial.resume_deposed_leader()
+        await run_together([*map(read, connections), _leave_after_resumption(trial)])
+    await trial.require_unaware_leader()
+
+
+async def _leave_after_resumption(trial: Trial) -> None:
+    """End the old leader's isolation once it has had time to answer. A correct node waits until it is reconnected."""
+    while not trial.is_deposed_leader_running:
+        await asyncio.sleep(scenarios.POLL_S)
+    await asyncio.sleep(scenarios.SHORT_TIMER_S)
+    trial.leave()
+
+
+def was_repeated(ran_within_s: float, fault_s: float, reply_s: float) -> bool:
+    """Return whether a command ran before the fault and then waited for a failover. Times count from its sending."""
+    return ran_within_s < fault_s < reply_s and reply_s - ran_within_s > FAILOVER_S_MIN
+
+
+async def repeat_commands(trial: Trial) -> None:
+    """The occasion is a command that the old leader ran and the new one answered.
+
+    The ID of a stream entry shows when its command ran, by the leader's clock. A command is sent after the previous
+    one of its connection has run, so the difference of their IDs limits how long after its sending it ran.
+
+    One commit is in flight at a time. Writers that never pause fall into step and miss every second commit, so each
+    pauses for a random part of its last wait.
+    """
+    key = trial.new_name()
+    last_run_s: dict[Connection, float] = {}
+    has_repeated = False
+
+    async def append(connection: Connection, element: str) -> None:
+        nonlocal has_repeated
+        sent_at = time.monotonic()
+        (entry_id,) = await connection.execute(_command(f"XADD {key} * element {element}"))
+        waited_s = time.monotonic() - sent_at
+        run_s = int(entry_id.partition(b"-")[0]) / 1000
+        if connection in last_run_s:
+            has_repeated |= was_repeated(run_s - last_run_s[connection], trial.fault_time - sent_at, waited_s)
+        last_run_s[connection] = run_s
+        await asyncio.sleep(random.uniform(0, min(waited_s, scenarios.POLL_S)))
+
+    # Only a node that survives the fault can repeat a command.
+    async with _connections(trial, CONNECTIONS, avoiding=trial.victim) as connections:
+        writers = [partial(append, connection) for connection in connections]
+        await scenarios.write_through_failover(trial, writers, pause_s=0)
+    elements = [element for _, (_, element) in await run_redis(trial, f"XRANGE {key} - +")]
+    expect(len(elements) - len(set(elements)), 0, f"the number of elements that were added twice to {key}")
+    if not has_repeated:
+        raise NoOccasion("no command that the old leader had replicated was repeated at the new one")
+
+
+async def write_pairs(trial: Trial) -> None:
+    first, second, watched = (trial.new_name() for _ in range(3))
+
+    async def push_in_transaction(connection: Connection, element: str) -> None:
+        await connection.execute(
+            *map(_command, ["MULTI", f"RPUSH {first} {element}", f"RPUSH {second} {element}", "EXEC"])
+        )
+
+    async def push_in_script(connection: Connection, element: str) -> None:
+        await connection.execute((b"EVAL", PUSH_PAIR, *_command(f"2 {first} {second} {element}")))
+
+    async def commit_after_watch(connection: Connection) -> None:
+        with suppress(TenfoldError, OSError):  # The connection may have ended with its node.
+            *_, results = await connection.execute(*map(_command, ["MULTI", f"GET {watched}", "EXEC"]))
+            expect(results, None, f"after the watched key {watched} had changed, the reply to EXEC")
+
+    async with _connections(trial, PAIR_CONNECTIONS) as (transacting, scripting, *watching):
+        for connection in watching:
+            await connection.execute(_command(f"WATCH {watched}"))
+        await run_redis(trial, f"SET {watched} changed")
+        writers = [partial(push_in_transaction, transacting), partial(push_in_script, scripting)]
+        await scenarios.write_through_failover(trial, writers)
+        await run_together(map(commit_after_watch, watching))
+    # One script reads both lengths, because a write of unknown outcome may still arrive.
+    difference = b"return redis.call('LLEN', KEYS[1]) - redis.call('LLEN', KEYS[2])"
+    (half_written,) = await redis_pool(trial.client).execute(
+        DURABLE_DATABASE, (b"EVAL", difference, *_command(f"2 {first} {second}"))
+    )
+    expect(abs(half_written), 0, f"the number of half-written pairs in {first} and {second}")
+
+
+async def expire_keys(trial: Trial) -> None:
+    async def start(key: str, ttl_s: float) -> None:
+        await run_redis(trial, f"SET {key} held PX {ttl_s * 1000:.0f}")
+
+    async def has_expired(key: str) -> bool:
+        return await run_redis(trial, f"GET {key}") is None
+
+    await require_durable_database(trial)
+    await scenarios.check_timers(trial, "TTL", start, has_expired)
+
+
+async def change_cached_key(trial: Trial) -> None:
+    kv = trial.client.kv
+    settings = (await trial.client.cache.settings())[BOUND_DATABASE]
+    if settings.write != "through":
+        raise NoOccasion(f"database {BOUND_DATABASE} does not write through")
+    key = "{" + trial.new_name() + "}"
+
+    async def change_in_store(value: bytes) -> None:
+        await kv.put(settings.store + key, value)
+        expect(
+            await run_redis(trial, f"GET {key}", BOUND_DATABASE), value, f"after a write to the store, the cached {key}"
+        )
+
+    await trial.client.cache.run("SET", key, "cached", db=BOUND_DATABASE)
+    stored = await kv.get(settings.store + key)
+    expect(stored and stored.value, b"cached", f"after a write through the cache, the stored value of {key}")
+    await change_in_store(b"before")
+    await trial.fail_over()
+    await change_in_store(b"after")
+    await change_in_store(b"last")
+
+
+durable_probe = partial(Probe, routing_key=durable_key_prefix(DURABLE_DATABASE))
+PROBES = (
+    durable_probe(DURABLE, write_to_doomed_leader, "the writes to a failing leader were kept", needs_crash=True),
+    durable_probe(LINEARIZABLE, read_from_deposed_leader, "a deposed leader returned no old value", asks_deposed=True),
+    durable_probe(
+        APPLIED_ONCE, repeat_commands, "no command in flight ran twice", needs_crash=True, needs_unconfirmed_writes=True
+    ),
+    durable_probe(ATOMIC, write_pairs, "no pair of keys was half written"),
+    durable_probe(EXPIRES, expire_keys, "keys expired, and none early", unless_fault="clock"),
+    Probe(VOLATILE_EXPIRES, expire_cached_keys, "cached keys expired on time"),
+    Probe(INVALIDATED, change_cached_key, "the cache followed each write to the store"),
+)

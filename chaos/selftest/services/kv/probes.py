@@ -1,0 +1,242 @@
+"""The guarantees of keys, each with the probe that exercises it across a failover.
+
+`watcher.py` checks watches all the time as well. In a run of few workloads, `side_checks.py` does so for three more.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import suppress
+from functools import partial
+
+from tenfold.chaos.selftest.checkers import register
+from tenfold.chaos.selftest.checkers.guarantees import Guarantee
+from tenfold.chaos.selftest.services.kv.background import BACKGROUND_PROBES
+from tenfold.chaos.selftest.workloads.probes import scenarios
+from tenfold.chaos.selftest.workloads.probes.scenarios import ADD_FAILOVERS, ADD_PAUSES, CLOCK_RATIO, TIMING_SLACK_S
+from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Probe, Trial, Violated, expect
+from tenfold.client.kv import Consistency
+from tenfold.client.kv.results import Compare, Condition, Put
+from tenfold.client.kv.watch import Watch, WatchEvent
+from tenfold.cluster.errors import Compacted
+
+kv_guarantee = partial(Guarantee, service="kv", advice=ADD_FAILOVERS)
+
+DURABLE = register.DURABLE._replace(
+    occasion=f"{register.DURABLE.occasion} A leader is also cut off before it is killed, while writes go on.",
+    bug="commits-alone",
+    service="kv",
+)
+LINEARIZABLE = register.LINEARIZABLE._replace(
+    occasion="A read reaches a deposed leader that was paused and cut off, after its successor has changed the key.",
+    advice=ADD_PAUSES,
+    bug="reads-without-asking",
+    faults="pause",
+    service="kv",
+)
+LEASE_READS = kv_guarantee(
+    "lease-reads",
+    "A read at the level `lease` sees every write that was acknowledged before it began.",
+    "Such a read reaches a deposed leader that had a lease when it was paused.",
+    advice=ADD_PAUSES,
+    bug="lease-for-ever",
+    faults="pause",
+)
+STALE_AGE = kv_guarantee(
+    "stale-age",
+    "The `stale_ms` of a stale read is an upper bound for its age.",
+    "A replica that is cut off answers a stale read of a key that has changed since.",
+    advice=ADD_PAUSES,
+    bug="stale-reads-have-no-age",
+    faults="pause",
+)
+APPLIED_ONCE = kv_guarantee(
+    "applied-once",
+    "A write, such as an increment, counts once although the client retries it.",
+    "The reply to a committed increment is dropped, and the client retries at the next leader.",
+    bug="applies-twice",
+)
+ATOMIC = kv_guarantee(
+    "atomic",
+    "A transaction, and a batch within one shard, takes effect as a whole or not at all.",
+    "Pairs of keys are written together while their leader fails.",
+    bug="half-a-transaction",
+)
+EXPIRES = kv_guarantee(
+    "expires",
+    "A key with a TTL expires, possibly late but never early.",
+    "A TTL spans a failover.",
+    bug="ttl-ends-early",
+)
+WATCHED = kv_guarantee(
+    "watched",
+    "A watch reports every put, delete and expiry once and in order, also when it resumes from a token.",
+    "A key changes during a failover, while one watch is open and another is stopped. In the end, two watches "
+    "fall behind the change feed, and must get `Compacted` instead of a gap.",
+    bug="watch-skips",
+)
+
+
+async def write_to_doomed_leader(trial: Trial) -> None:
+    kv = trial.client.kv
+    deleted = trial.new_name()
+    await kv.put(deleted, "deleted")
+    await kv.delete(deleted)
+    keys = await scenarios.write_through_failover(trial, [lambda key: kv.put(key, key)])
+    values = await kv.get_many(keys)
+    scenarios.require_all(keys, {value.value.decode() for value in values if value is not None})
+    expect(await kv.get(deleted), None, f"after a failover, the deleted key {deleted}")
+
+
+async def read_from_deposed_leader(consistency: Consistency, trial: Trial) -> None:
+    kv = trial.client.kv
+    key = trial.new_name()
+
+    async def read() -> bytes | None:
+        entry = await kv.get(key, consistency=consistency)
+        return None if entry is None else entry.value
+
+    await scenarios.check_deposed_read(trial, partial(kv.put, key), read)
+
+
+async def read_from_outdated_replica(trial: Trial) -> None:
+    """Only a replica that is cut off is asked, because `stale_ms` excludes the time of a message on its way."""
+    kv = trial.client.kv
+    key = trial.new_name()
+    await kv.put(key, "old")
+    await trial.fail_over()
+    await kv.put(key, "new")
+    overwritten_at = time.monotonic()
+    await asyncio.sleep(scenarios.SHORT_TIMER_S / 2)
+    outdated_s = time.monotonic() - overwritten_at
+    entry = await trial.ask_deposed_leader(lambda: kv.get(key, consistency="stale"))
+    if entry is None or entry.value != b"old" or not trial.is_deposed_leader_cut_off:
+        raise NoOccasion("the replica did not answer while it was cut off")
+    if entry.stale_ms / 1000 < CLOCK_RATIO * outdated_s - TIMING_SLACK_S:
+        claim = f"a stale read of {key} claimed to be at most {entry.stale_ms} ms old"
+        raise Violated(f"{claim}, but its value had been overwritten {outdated_s * 1000:.0f} ms before")
+
+
+async def retry_increment(trial: Trial) -> None:
+    kv = trial.client.kv
+    key = trial.new_name()
+    count = await trial.lose_reply_in_failover(kv.increment(key))
+    expect(count, 1, f"the result of a first increment of {key}, whose reply was lost,")
+    expect(await kv.increment(key), 2, f"the result of the second increment of {key}")
+
+
+async def write_pairs(trial: Trial) -> None:
+    kv = trial.client.kv
+    prefix = "{" + trial.new_name() + "}"
+
+    def pair(name: str) -> list[Put]:
+        return [Put(f"{prefix}a/{name}", name), Put(f"{prefix}b/{name}", name)]
+
+    async def write_in_transaction(name: str) -> None:
+        is_absent = Compare(f"{prefix}a/{name}", Condition.VERSION_EQUAL, 0)
+        await kv.transaction([is_absent], pair(name))
+
+    await scenarios.write_through_failover(trial, [write_in_transaction, lambda name: kv.batch(pair(name))])
+    first_halves = {item.value async for item in trial.scan(f"{prefix}a/")}
+    second_halves = {item.value async for item in trial.scan(f"{prefix}b/")}
+    expect(len(first_halves ^ second_halves), 0, f"the number of half-written pairs under {prefix}")
+
+
+async def expire_keys(trial: Trial) -> None:
+    kv = trial.client.kv
+
+    async def start(key: str, ttl_s: float) -> None:
+        await kv.put(key, "1", ttl=ttl_s)
+        has_kept_ttl = await kv.increment(key) == 2
+        if not has_kept_ttl:  # The key had expired already, and the increment has created one without a TTL.
+            await kv.delete(key)
+
+    async def has_expired(key: str) -> bool:
+        return await kv.get(key) is None
+
+    await scenarios.check_timers(trial, "TTL", start, has_expired)
+
+
+async def watch_through_failover(trial: Trial) -> None:
+    try:
+        await _compare_watches(trial)
+    except Compacted:  # It is the right answer once the workloads have filled a short change feed.
+        raise NoOccasion("the change feed had discarded the changes before they were read") from None
+
+
+async def _compare_watches(trial: Trial) -> None:
+    kv = trial.client.kv
+    key = trial.new_name()
+
+    async def has_expired() -> bool:
+        return await kv.get(key) is None
+
+    async def read_changes(watch: Watch) -> list[str]:
+        """Return the changes so far. Markers follow them, so that a gap shows without waiting for a timeout."""
+        marker = trial.new_name().encode()
+        events: list[WatchEvent] = []
+
+        async def collect() -> None:
+            async for event in trial.calls.iterate("kv.watch", key, watch):
+                events.append(event)
+
+        async def has_caught_up() -> bool:
+            if collector.done():
+                collector.result()
+            await kv.put(key, marker)
+            return any(event.value == marker for event in events)
+
+        collector = asyncio.create_task(collect())
+        try:
+            await scenarios.eventually(has_caught_up, f"the watch of {key} reported no further change")
+        finally:
+            collector.cancel()
+            with suppress(asyncio.CancelledError):
+                await collector
+        return [f"{event.change} {event.value.decode()}".strip() for event in events if len(event.value) <= 1]
+
+    async with kv.watch(key) as open_watch:
+        await kv.put(key, "1")
+        token = (await anext(aiter(open_watch))).token
+        await kv.put(key, "2")
+        await trial.fail_over()
+        await kv.delete(key)
+        await kv.put(key, "3", ttl=scenarios.POLL_S)
+        try:
+            await scenarios.eventually(has_expired, "the watched key did not expire")
+        except Violated as problem:  # That breaks another guarantee.
+            raise NoOccasion(str(problem)) from None
+        expected = ["put 2", "delete", "put 3", "expire"]
+        expect(await read_changes(open_watch), expected, f"across a failover, the list of changes of {key}")
+    async with kv.watch(key, token=token) as resumed_watch:
+        expect(await read_changes(resumed_watch), expected, f"resumed from a token, the list of changes of {key}")
+
+
+PROBES = (
+    Probe(
+        DURABLE,
+        write_to_doomed_leader,
+        "the writes to a failing leader were kept",
+        needs_crash=True,
+        may_ask_deposed=True,
+    ),
+    Probe(
+        LINEARIZABLE,
+        partial(read_from_deposed_leader, "linearizable"),
+        "a deposed leader refused a read",
+        asks_deposed=True,
+    ),
+    Probe(
+        LEASE_READS,
+        partial(read_from_deposed_leader, "lease"),
+        "a deposed leader refused a lease read",
+        asks_deposed=True,
+    ),
+    Probe(STALE_AGE, read_from_outdated_replica, "a replica that was cut off reported its age", asks_deposed=True),
+    Probe(APPLIED_ONCE, retry_increment, "an increment whose reply was lost counted once"),
+    Probe(ATOMIC, write_pairs, "no pair of keys was half written"),
+    Probe(EXPIRES, expire_keys, "keys expired, and none early"),
+    Probe(WATCHED, watch_through_failover, "an open and a resumed watch saw each change once"),
+    *BACKGROUND_PROBES,
+)

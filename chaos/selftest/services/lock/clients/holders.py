@@ -1,0 +1,143 @@
+"""The lock workload on real processes. The clients run in holder processes, into which faults are injected.
+
+Holders are killed and replaced, paused for longer than their leases, and partitioned from the nodes in one or both
+directions. A holder runs turns: in each, a client acquires some locks, writes under them and gives them up.
+
+Each holder runs this module as a program. It reads its `HolderConfig` from the first line of stdin, prints a line when
+it has reached a node, and writes its own part of the history. Further lines begin and end partitions, which it applies
+to its own connections with the fault injection code of the nodes. When stdin closes, it finishes its turns and exits.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+from contextlib import suppress
+
+import structlog
+
+from tenfold.chaos.nemesis.faults.clients import ClientFault, Holder
+from tenfold.chaos.nemesis.schedules.clients import ClientSchedule
+from tenfold.chaos.selftest.checkers.leaders import LeaderWatch, record_loop_lag
+from tenfold.chaos.selftest.services.lock.clients.observer import Observer
+from tenfold.chaos.selftest.services.lock.clients.pacing import keep_fitting_to_host
+from tenfold.chaos.selftest.services.lock.clients.turns import LockClients, Options
+from tenfold.chaos.selftest.services.lock.holds import HOLDER_FAULTS
+from tenfold.chaos.selftest.workloads.generic import clients
+from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, open_worker_history, start_task
+from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, WorkloadContext
+from tenfold.chaos.selftest.workloads.generic.worker_network import WorkerNetwork, dial_with
+from tenfold.chaos.selftest.workloads.generic.workers import HEAL, Worker, WorkerPool
+from tenfold.cluster.local.node_client import NodeClient
+
+HOLDER_COUNT = 4
+KILLS = ClientSchedule([ClientFault.KILL], interval_s=(1.4, 2.2))
+INTERRUPTIONS = ClientSchedule([ClientFault.PAUSE, ClientFault.PARTITION], interval_s=(1.5, 4.0), duration_s=(1.0, 4.0))
+STDIN_BYTES = 65_536
+"""The most that a holder reads from stdin at once."""
+
+
+class HolderConfig(clients.WorkerConfig, kw_only=True):
+    """The settings of a holder process."""
+
+    addresses: list[str]
+    token: str = ""
+    """The secret with which the holder authenticates to the nodes, or "" for none. It is not a fencing token."""
+    shards: int
+    options: Options
+
+
+class HolderProcesses(Observer, WorkerPool):
+    """Starts the holder processes and injects their faults.
+
+    It runs no turns itself. It records each shard's leader and change feed, which reports who holds each lock, and it
+    makes the final reads. `Observer` provides the feeds, the probes and those reads, and `WorkerPool` the processes.
+    """
+
+    counted_faults = HOLDER_FAULTS
+
+    def __init__(self, context: WorkloadContext) -> None:
+        assert context.processes is not None
+        turns_per_s = context.processes.intensity * Options().turns_per_s
+        super().__init__(context, Options(fencing=context.processes.fencing, turns_per_s=turns_per_s))
+        nodes = NodeClient(dial_with(context.processes.token))
+        self._leader_watch = LeaderWatch(context.recorder, self._process_context.addresses, nodes)
+
+    async def open(self) -> None:
+        """Start recording, start the holders, and wait until each has reached a node."""
+        await super().open()
+        self._background_tasks.append(asyncio.create_task(self._leader_watch.run(), name="who leads"))
+        for _ in range(HOLDER_COUNT):
+            self.workers.append(await self.start_replacement())
+        for holder in self.workers:
+            await holder.wait_until_ready()
+
+    async def run(self) -> None:
+        requested = self._process_context.faults
+        kills = KILLS if Holder.name in requested else KILLS.limited_to(requested)
+        schedules = kills.at_intensity(self._process_context.intensity), INTERRUPTIONS.limited_to(requested)
+        await self.run_clients([self.run_under_faults(*schedules), self.run_probes()])
+
+    async def close(self) -> None:
+        """Stop recording, and stop the holders in case `run` was never reached."""
+        await super().close()
+        await self.stop_workers()
+
+    async def start_replacement(self, worker: Worker | None = None) -> Worker:
+        """Start a holder process. All holders are alike, so the `worker` that it replaces does not matter."""
+        addresses = list(self._process_context.addresses.values())
+        settings = {"addresses": addresses, "shards": self._context.shards, "options": self.options}
+        return await self.start_worker("holder", __name__, HolderConfig, token=self._process_context.token, **settings)
+
+
+async def run_holder(config: HolderConfig, workload: BaseWorkload) -> None:
+    """Run turns in this process until stdin is closed. Meanwhile, apply the partitions that its lines name.
+
+    `workload` only provides the recorder for this process's part of the history.
+    """
+    ended = asyncio.Event()
+    loop = asyncio.get_running_loop()
+
+    network = WorkerNetwork(config.name, config.addresses, config.token)
+
+    def read_stdin() -> None:
+        """Apply the lines that have arrived. At the end of the input, end the partition and set `ended`."""
+        lines = os.read(sys.stdin.fileno(), STDIN_BYTES).decode().split()  # short writes to a pipe are atomic
+        for line in lines:
+            network.set_partition(line)
+        if not lines:
+            network.set_partition(HEAL)
+            loop.remove_reader(sys.stdin)
+            ended.set()
+
+    loop.add_reader(sys.stdin, read_stdin)
+    client = await network.connect(ended)
+    if client is None:
+        return
+    print("serves", flush=True)  # any line shows the parent that this process is ready
+    slots = [ClientSlot(client, start_task)]
+    # The context's rate is not used, because `config.options` sets the rate of turns.
+    context = WorkloadContext(workload.recorder, slots, config.shards, config.seed, rate_per_s=0)
+    lock_clients = LockClients(context, config.options, number=config.number)
+    lock_clients.stopping = ended  # The clients stop when stdin is closed.
+    lag_probe = start_task(record_loop_lag(workload.recorder, config.name), "lag")
+    pacing = start_task(keep_fitting_to_host(lock_clients), "pacing")
+    try:
+        await lock_clients.open()
+        await lock_clients.run()
+        # Closing the client would fail the releases of the last turns, which would count against the cluster.
+        with suppress(TimeoutError):
+            async with asyncio.timeout(config.options.deadline_s):
+                await client.lock.wait_for_releases()
+    finally:
+        lag_probe.cancel()
+        pacing.cancel()
+        await lock_clients.close()
+        await client.close()
+
+
+if __name__ == "__main__":
+    structlog.configure(logger_factory=structlog.ReturnLoggerFactory())  # The fault table would log to stdout.
+    with open_worker_history(HolderConfig) as (config, workload):
+        asyncio.run(run_holder(config, workload))

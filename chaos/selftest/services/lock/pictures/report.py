@@ -1,0 +1,87 @@
+"""Writes the section on expired leases in the report of a chaos run, with its plot.
+
+The section shows how long after the end of a lease's TTL its lock became free. An orphan is a lock whose holder process
+was killed. The observer is the process that records when locks become free, and its lag is how late its event loop ran.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import Path
+
+import msgspec
+
+from tenfold.chaos.base.report.plots import COLOURS, NO_PLOT, finish, pyplot
+from tenfold.chaos.base.statistics import quantiles
+from tenfold.chaos.selftest.checkers.result import markdown_table
+from tenfold.chaos.selftest.services.lock.checks.killed_holders import FREED_WITHIN_MS, OrphanedLock
+
+PLOT_FILE = "expiry.svg"
+LISTED_LOCKS_MAX = 20
+COLUMNS = ("holder", "lock", "TTL", "delay", "same leader", "no leader", "observer's lag", "last renewal took", "limit")
+"""The headings for the fields of `OrphanedLock`."""
+
+
+class DelayQuantiles(msgspec.Struct):
+    """A distribution in milliseconds, such as of the time from the end of a TTL until the lock was free."""
+
+    p50: float
+    p99: float
+    max: float
+
+    @classmethod
+    def from_samples(cls, delays_ms: Sequence[float]) -> DelayQuantiles | None:
+        """Return the quantiles, or None if there are no samples."""
+        return cls(**quantiles(delays_ms)) if delays_ms else None
+
+    def __str__(self) -> str:
+        return f"p50 {self.p50:.0f} ms, p99 {self.p99:.0f} ms, max {self.max:.0f} ms"
+
+
+def expiry_section(
+    expiry_delays_ms: Sequence[float], orphans: Sequence[OrphanedLock], directory: Path, warn: Callable[[str], None]
+) -> Iterator[str]:
+    """Yield the section's lines of Markdown. If a killed holder had a lock, also write the plot to `directory`.
+
+    `expiry_delays_ms` are the delays of the exclusive locks that expired, whether or not their holders were killed.
+    `warn` is called with a message if the plot cannot be drawn because matplotlib is not installed.
+    """
+    delays_by_group = {
+        "all": expiry_delays_ms,
+        "killed holders, without failover": [orphan.release_delay_ms for orphan in orphans if orphan.had_stable_leader],
+        "killed holders, with a failover or a fault on the leader": [
+            orphan.release_delay_ms for orphan in orphans if not orphan.had_stable_leader
+        ],
+    }
+    has_plot = bool(orphans) and _plot_delays(directory / PLOT_FILE, delays_by_group)
+    if orphans and not has_plot:
+        warn(NO_PLOT)
+    yield from ["", "## Expired leases", ""]
+    yield "The delay is the time from the end of the last TTL until the lock was free or had a new holder."
+    yield f"With --strict-timing the limit is {FREED_WITHIN_MS:g} ms, plus any time without a leader."
+    if has_plot:
+        yield f"[{PLOT_FILE}]({PLOT_FILE}) plots the distribution."
+    rows = [
+        (group, len(delays), DelayQuantiles.from_samples(delays) or "") for group, delays in delays_by_group.items()
+    ]
+    yield from ["", *markdown_table(("locks", "count", "delay"), rows)]
+    yield from ["", "The longest delays of killed holders follow, with times in milliseconds.", ""]
+    slowest = sorted(orphans, key=lambda orphan: -orphan.release_delay_ms)[:LISTED_LOCKS_MAX]
+    yield from markdown_table(COLUMNS, map(msgspec.structs.astuple, slowest))
+
+
+def _plot_delays(path: Path, delays_by_group: Mapping[str, Sequence[float]]) -> bool:
+    """Write each group's cumulative distribution to an SVG file. Return False if matplotlib is not installed."""
+    plt = pyplot()
+    if plt is None:
+        return False
+    figure, axis = plt.subplots(figsize=(7.0, 4.0))
+    for (group, delays_ms), colour in zip(delays_by_group.items(), COLOURS, strict=True):
+        fractions = [(rank + 1) / len(delays_ms) for rank in range(len(delays_ms))]
+        axis.step(sorted(delays_ms), fractions, where="post", color=colour, label=f"{group} ({len(delays_ms)})")
+    axis.axvline(FREED_WITHIN_MS, color="black", linewidth=0.8, linestyle="--")
+    axis.set_xlabel("delay from the end of the TTL until the lock was free (ms)")
+    axis.set_ylabel("fraction of locks")
+    axis.grid(True, linewidth=0.3)
+    finish(plt, figure, axis, path)
+    return True

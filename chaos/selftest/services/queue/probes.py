@@ -1,0 +1,238 @@
+"""The guarantees of queues, each with the probe that exercises it across a failover."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+
+from tenfold.chaos.selftest.checkers import delivery
+from tenfold.chaos.selftest.checkers.guarantees import Guarantee
+from tenfold.chaos.selftest.services.queue.background import BACKGROUND_PROBES
+from tenfold.chaos.selftest.workloads.probes import scenarios
+from tenfold.chaos.selftest.workloads.probes.scenarios import ADD_FAILOVERS, ENDLESS_S
+from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Probe, Trial, expect
+from tenfold.client.queue.operations import Message
+
+MAX_RECEIVES = 2
+"""One delivery before the failover, and one after it."""
+
+queue_guarantee = partial(Guarantee, service="queue", advice=ADD_FAILOVERS)
+
+DURABLE = delivery.DURABLE._replace(bug="commits-alone", service="queue")
+DEAD_LETTERS = delivery.DEAD_LETTERS._replace(
+    occasion=f"{delivery.DEAD_LETTERS.occasion} The deliveries of one such message span a failover.",
+    bug="queues-give-up-early",
+    service="queue",
+)
+IN_FLIGHT = queue_guarantee(
+    "in-flight",
+    "A message in flight stays hidden across a failover, and its worker can still acknowledge it.",
+    "A message is received and extended before a failover, and acknowledged after it.",
+    bug="queues-hide-nothing",
+)
+REDELIVERED = queue_guarantee(
+    "redelivered",
+    "A message that is not acknowledged returns after its visibility timeout, and not before.",
+    "A visibility timeout spans a failover.",
+    bug="queues-forget",
+)
+DELAYED = queue_guarantee(
+    "delayed",
+    "A delayed message is delivered, and not before its delay has passed.",
+    "A delay spans a failover.",
+    bug="queues-ignore-delays",
+)
+SENT_ONCE = queue_guarantee(
+    "sent-once",
+    "A send is stored once, although the client retries it or the program repeats its `dedup_id`.",
+    "The reply to a send is dropped, and both kinds of repetition reach the next leader.",
+    bug="queues-know-nothing-again",
+)
+RESULT_ONCE = queue_guarantee(
+    "result-once",
+    "A result that is written by `ack` is written once, and not at all if the acknowledgement is too late.",
+    "Two workers have had a message, and both acknowledge it with a result, around a failover.",
+    bug="late-acks-write-results",
+)
+PRIORITY = queue_guarantee(
+    "priority",
+    "The message with the highest priority is delivered first.",
+    "Messages of several priorities wait during a failover.",
+    bug="queues-ignore-priorities",
+)
+MOVED_ONCE = queue_guarantee(
+    "moved-once",
+    "A move to or from a dead-letter queue neither loses nor duplicates a message.",
+    "A message becomes a dead letter just before a failover, and is redriven after it.",
+    bug="queues-lose-dead-letters",
+)
+NOT_CHECKED = ("A message returns at the end of its `backoff`.",)
+
+
+async def _receive(trial: Trial, queue: str, visibility_s: float = ENDLESS_S) -> Message:
+    """Receive the message that a probe needs for its next step. Without one, another guarantee is at stake."""
+    message = await trial.client.queue.receive(queue, visibility=visibility_s, wait=scenarios.SPANNING_TIMER_S)
+    if message is None:
+        raise NoOccasion(f"{queue} delivered no message")
+    return message
+
+
+async def _receive_all(trial: Trial, queue: str) -> list[str]:
+    return [
+        message.body.decode() for message in await trial.client.queue.receive(queue, count=100, visibility=ENDLESS_S)
+    ]
+
+
+async def _delivers(trial: Trial, queue: str) -> bool:
+    return bool(await _receive_all(trial, queue))
+
+
+async def _count(trial: Trial, queue: str) -> int:
+    """Return how many messages a queue has. During an upgrade from 0.2.0, the leader may be unable to `peek`."""
+    state = await trial.client.queue.state(queue)
+    return state.ready + state.in_flight + state.delayed
+
+
+async def send_to_doomed_leader(trial: Trial) -> None:
+    queue = trial.new_name()
+    accepted = await scenarios.write_through_failover(trial, [partial(trial.client.queue.send, queue)])
+    delivered: set[str] = set()
+    while not delivered.issuperset(accepted) and (bodies := await _receive_all(trial, queue)):
+        if delivered.issuperset(bodies):
+            raise NoOccasion(f"{queue} keeps delivering the same messages")
+        delivered.update(bodies)
+    scenarios.require_all(accepted, delivered)
+
+
+async def hold_message(trial: Trial) -> None:
+    queues = trial.client.queue
+    queue = trial.new_name()
+    await queues.send(queue, "job")
+    message = await _receive(trial, queue, scenarios.SHORT_TIMER_S)
+    if not await queues.extend(message, ENDLESS_S):  # A slow host has let the first timeout pass.
+        message = await _receive(trial, queue)
+    await trial.fail_over()
+    await asyncio.sleep(scenarios.SHORT_TIMER_S)  # Without the extension, the message would now be visible.
+    expect(await _receive_all(trial, queue), [], f"while its message was in flight, a delivery of {queue}")
+    expect(await queues.ack(message), True, f"after a failover, the result of a timely acknowledgement in {queue}")
+
+
+async def abandon_messages(trial: Trial) -> None:
+    async def start(queue: str, visibility_s: float) -> None:
+        await trial.client.queue.send(queue, "job")
+        await _receive(trial, queue, visibility_s)
+
+    await scenarios.check_timers(trial, "visibility timeout", start, partial(_delivers, trial))
+
+
+async def delay_messages(trial: Trial) -> None:
+    async def start(queue: str, delay_s: float) -> None:
+        await trial.client.queue.send(queue, "job", delay=delay_s)
+
+    await scenarios.check_timers(trial, "delay", start, partial(_delivers, trial))
+
+
+async def repeat_sends(trial: Trial) -> None:
+    queues = trial.client.queue
+    queue = trial.new_name()
+    await queues.send(queue, "repeated", dedup_id="job")
+    await trial.lose_reply_in_failover(queues.send(queue, "retried"))
+    await queues.send(queue, "repeated", dedup_id="job")
+    expect(sorted(await _receive_all(trial, queue)), ["repeated", "retried"], f"the content of {queue}")
+
+
+async def acknowledge_with_results(trial: Trial) -> None:
+    queues = trial.client.queue
+    tag = "{" + trial.new_name() + "}"
+    queue, results = f"{tag}jobs", f"{tag}results"
+
+    async def finish(message: Message, worker: str) -> bool:
+        return await queues.ack(message, put={f"{tag}{worker}": worker}, send={results: worker})
+
+    await queues.send(queue, "job")
+    outdated = await _receive(trial, queue, scenarios.POLL_S)
+    current = await _receive(trial, queue)
+    expect(await finish(outdated, "late"), False, f"the result of a late acknowledgement in {queue}")
+    was_accepted = await trial.lose_reply_in_failover(finish(current, "timely"))
+    expect(was_accepted, True, f"the result of a retried acknowledgement in {queue}")
+    expect(await finish(outdated, "late"), False, f"the result of a late acknowledgement in {queue}")
+    expect(await _receive_all(trial, results), ["timely"], f"the content of {results}")
+    expect([item.value async for item in trial.scan(tag)], [b"timely"], f"the list of values under {tag}")
+
+
+async def order_by_priority(trial: Trial) -> None:
+    queue = trial.new_name()
+    for priority in (1, 9, 0, 5):
+        await trial.client.queue.send(queue, str(priority), priority=priority)
+    await trial.fail_over()
+    expect(await _receive_all(trial, queue), ["9", "5", "1", "0"], f"the order of priorities in {queue}")
+
+
+async def exhaust_deliveries(trial: Trial) -> None:
+    """The workload's consumers abandon messages at random, so a short run may have no dead letter without this one."""
+    queues = trial.client.queue
+    queue = trial.new_name()
+    dead_letters = f"{queue}-dead"
+    deliveries = 0
+
+    async def deliver_and_release() -> None:
+        nonlocal deliveries
+        if message := await queues.receive(queue, visibility=ENDLESS_S):
+            deliveries += 1
+            await queues.release(message, delay=0)
+
+    async def is_exhausted() -> bool:
+        await deliver_and_release()
+        return deliveries > MAX_RECEIVES or await _count(trial, dead_letters) > 0
+
+    await queues.create(dead_letters)
+    await queues.create(queue, max_receives=MAX_RECEIVES, dead_letters=dead_letters)
+    await queues.send(queue, "job")
+    await deliver_and_release()
+    await trial.fail_over()
+    await scenarios.eventually(is_exhausted, f"the message from {queue} was not in {dead_letters}")
+    expect(deliveries, MAX_RECEIVES, f"across a failover, the number of deliveries of the message in {queue}")
+
+
+async def move_dead_letter(trial: Trial) -> None:
+    queues = trial.client.queue
+    queue = trial.new_name()
+    dead_letters = f"{queue}-dead"  # It is usually in another shard.
+
+    async def check_move(source: str, target: str) -> None:
+        async def has_arrived() -> bool:
+            return await _count(trial, target) > 0
+
+        await scenarios.eventually(has_arrived, f"the message from {source} was not in {target}")
+        counts = await _count(trial, source), await _count(trial, target)
+        expect(counts, (0, 1), f"the number of messages in {source} and {target}")
+
+    await queues.create(dead_letters)
+    await queues.create(queue, max_receives=1, dead_letters=dead_letters)
+    await queues.send(queue, "job")
+    await queues.release(await _receive(trial, queue), delay=0)
+    if await trial.lose_reply_in_failover(_delivers(trial, queue)):
+        raise NoOccasion(f"the message of {queue} did not become a dead letter")
+    await check_move(queue, dead_letters)
+    await queues.redrive(dead_letters)
+    await check_move(dead_letters, queue)
+
+
+PROBES = (
+    Probe(
+        DURABLE,
+        send_to_doomed_leader,
+        "the messages that a failing leader accepted were delivered",
+        needs_crash=True,
+        may_ask_deposed=True,
+    ),
+    Probe(DEAD_LETTERS, exhaust_deliveries, f"a message became a dead letter after {MAX_RECEIVES} deliveries"),
+    Probe(IN_FLIGHT, hold_message, "a message stayed hidden and was then acknowledged"),
+    Probe(REDELIVERED, abandon_messages, "abandoned messages returned, and none early"),
+    Probe(DELAYED, delay_messages, "delayed messages arrived, and none early"),
+    Probe(SENT_ONCE, repeat_sends, "a retried and a repeated send were stored once"),
+    Probe(RESULT_ONCE, acknowledge_with_results, "only the timely worker's result was written, once"),
+    Probe(PRIORITY, order_by_priority, "waiting messages kept their priorities"),
+    Probe(MOVED_ONCE, move_dead_letter, "a message moved to the dead-letter queue and back"),
+    *BACKGROUND_PROBES,
+)
