@@ -61,6 +61,7 @@ ADAPTERS = (
     "chaos/selftest/sequences/aws.py",
     "chaos/selftest/services/blob/operations.py",
     "chaos/selftest/sim/runtime/sandbox.py",
+    "chaos/selftest/sim/runtime/watchdog.py",
     "chaos/selftest/workloads/generic/aws.py",
     "chaos/selftest/services/cache/jobs/",
     "chaos/selftest/services/zookeeper/session.py",

@@ -61,9 +61,11 @@ from tenfold.chaos.selftest.sim.guarantees import (
 from tenfold.chaos.selftest.sim.knobs import CLIENTS, draw_limits
 from tenfold.chaos.selftest.sim.oracles.failures import Failure, FailureKind, deciding_kind
 from tenfold.chaos.selftest.sim.oracles.placement import describe_pending_placement
+from tenfold.chaos.selftest.sim.progress import Progress
 from tenfold.chaos.selftest.sim.runtime.loop import PROCESS, SimLoop, run
 from tenfold.chaos.selftest.sim.runtime.sandbox import simulated_host
 from tenfold.chaos.selftest.sim.runtime.transcript import Transcript
+from tenfold.chaos.selftest.sim.runtime.watchdog import Interrupted, Standstill, Watchdog
 from tenfold.chaos.selftest.sim.search.coverage import Coverage
 from tenfold.chaos.selftest.sim.search.light import LIGHT_LIMITS, LIGHT_PATCHES, ExpiryTimer
 from tenfold.chaos.selftest.sim.search.pace import Pace
@@ -74,6 +76,7 @@ from tenfold.chaos.selftest.sim.workloads.sequences import INTENSITY, SimulatedS
 from tenfold.chaos.selftest.workloads.registry import is_workload_file
 from tenfold.chaos.selftest.workloads.user.evidence import Evidence
 from tenfold.chaos.selftest.workloads.user.modules import share_refused_modules
+from tenfold.cluster.formats.counts import format_count
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology
 from tenfold.proto.gen.explain_pb2 import StateFingerprint
@@ -274,6 +277,31 @@ class Run:
         self._check_interval_s = FILE_CHECK_INTERVAL_S if is_workload_file(options.workload) else CHECK_INTERVAL_S
         self._exceptions: dict[tuple[str, str], Failure] = {}  # by their type and line
         self.transcript.on_exception = self._note_exception
+        self._watchdog = Watchdog(self.loop, self._end_at_standstill)
+        self._main_task: asyncio.Task[object] | None = None
+        self._at_standstill: _Assessment | None = None
+        self.loop.periodic_callbacks.append(Progress(self._describe_progress).print_if_due)
+
+    def _describe_progress(self) -> str:
+        part = "the sequences of " if self.options.sequences is Sequences.ONLY else ""
+        state = f"{self.loop.now:.0f} virtual s (faults for {self.options.duration_s:g} s)"
+        counts = f"{self.workload.operations} operations, {format_count(self._count_faults(), 'fault')}"
+        return f"running {part}seed {self.options.seed}: {state}, {counts}"
+
+    def _end_at_standstill(self, standstill: Standstill) -> None:
+        """Fix the verdict, and cancel the run. Whatever fails from now on is a consequence of that."""
+        if self._at_standstill is None:
+            if self.workload.parts[0].record_standstill(standstill):
+                self._at_standstill = self._with_violations(Verdict.UNKNOWN, [])
+            else:
+                is_in_node = standstill.process is not None and standstill.process.host in self.cluster.hosts
+                failure = Failure(FailureKind.STANDSTILL, str(standstill))
+                self._at_standstill = self._with_violations(
+                    Verdict.VIOLATION if is_in_node else Verdict.CRASH, [failure]
+                )
+            self.transcript.on_exception = lambda *_: None
+        if self._main_task is not None:
+            self._main_task.cancel()
 
     def _note_exception(self, node: str, event: str, stack_trace: str) -> None:
         """Keep an unexpected exception that a node has logged. The run goes on, to show its consequences."""
@@ -365,8 +393,12 @@ class Run:
         restore_logging = self.transcript.capture_logs()
         host = simulated_host() if is_workload_file(self.options.workload) else nullcontext()
         try:
-            with host, patched([*self.workload.patches, *(LIGHT_PATCHES if self.options.is_light else ())]):
+            patches = [*self.workload.patches, *(LIGHT_PATCHES if self.options.is_light else ())]
+            with self._watchdog.watching(), host, patched(patches):
                 run(self.loop, self._main())
+        except (asyncio.CancelledError, Interrupted):
+            if self._at_standstill is None:
+                raise
         except ViolationFound:
             verdict = Verdict.VIOLATION
         except WorkloadFailed:
@@ -379,6 +411,10 @@ class Run:
             failures.append(_crash(error))
         finally:
             restore_logging()
+        return self._at_standstill or self._with_violations(verdict, failures)
+
+    def _with_violations(self, verdict: Verdict, failures: list[Failure]) -> _Assessment:
+        """Add what the oracles and the event loop have seen so far."""
         violations = self.cluster.oracles.violations
         if violations or self.loop.problems:
             verdict = Verdict.VIOLATION
@@ -407,6 +443,7 @@ class Run:
 
     async def _main(self) -> None:
         """Boot the cluster, run the workload under faults, and then check recovery."""
+        self._main_task = asyncio.current_task()
         for name in self.cluster.hosts:
             self.cluster.boot(name)
         try:
@@ -462,8 +499,9 @@ class Run:
             self._service.check()
             self._check_oracles(thorough=checks % THOROUGH_CHECK_EVERY == 0)
             is_history_check_due = checks % history_check_every == 0 and not self._final_reads_started
-            if is_history_check_due and self.workload.check_partial_history():
-                raise ViolationFound
+            with self._watchdog.suspended():
+                if is_history_check_due and self.workload.check_partial_history():
+                    raise ViolationFound
 
     def _check_oracles(self, *, thorough: bool) -> None:
         """Raise ViolationFound if an oracle, the event loop or the workload has seen a problem."""

@@ -61,6 +61,7 @@ class FailureKind(StrEnum):
 
     # Found in the run as a whole.
     NO_CONVERGENCE = "convergence"
+    STANDSTILL = "time passes"
     NODE_EXITED = "assertions of the product"
     NODE_EXCEPTION = "no unexpected exception"
     INVARIANT = "invariants"

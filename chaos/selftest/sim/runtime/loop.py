@@ -10,6 +10,7 @@ Invariants:
 * Callbacks that are runnable at the same moment run in a random order, because code must not depend on that order.
 * A callback belongs to the simulated process in whose context it was scheduled. It sees that process's clock, and is
   held back while that process is paused.
+* Each task has its own context variables. A task that starts in another process inherits none.
 * Garbage is collected at fixed steps, so finalisers run at the same moments in every run.
 
 The `type: ignore` comments are needed because this loop overrides asyncio's methods with leaner signatures and uses
@@ -22,7 +23,7 @@ import asyncio
 import gc
 import random
 from asyncio import events
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
 from contextvars import Context, ContextVar, copy_context
 from functools import partial
 from heapq import heapify, heappop, heappush
@@ -34,7 +35,7 @@ from tenfold.chaos.selftest.sim.runtime.clock import HostClock
 T = TypeVar("T")
 
 STEP_S = 1e-6
-"""Virtual time that one pass takes, so that code that polls without sleeping cannot stop time."""
+"""Virtual time that one pass takes, so that code that polls without sleeping cannot stop time entirely."""
 CLEANUP_EVERY_STEPS = 1000
 """Callbacks between two checks for cancelled timers."""
 GC_EVERY_STEPS = 200_000
@@ -150,6 +151,11 @@ class SimLoop(asyncio.BaseEventLoop):
         super().__init__()
         self.now = 0.0
         self.steps = 0
+        self.last_jump_step = 0
+        """The number of steps when nothing was runnable for the last time."""
+        self.pass_s = STEP_S
+        self.periodic_callbacks: list[Callable[[], None]] = []
+        """Observers that run outside any process, after every `CLEANUP_EVERY_STEPS` steps."""
         self.timers_cancelled = 0  # the cancelled timers that are still in the heap
         self.problems: list[str] = []
         self.before_callback: Callable[[Context], None] | None = None
@@ -218,7 +224,8 @@ class SimLoop(asyncio.BaseEventLoop):
 
     def start(self, process: Process, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
         """Start a task that belongs to `process`."""
-        return self.create_task(work, name=name, context=process.context)
+        context = copy_context() if PROCESS.get() is process else process.context.copy()
+        return self.create_task(work, name=name, context=context)
 
     def _add_timer(
         self, when: float, callback: Callable[..., object], args: tuple[Any, ...], context: Context
@@ -316,6 +323,7 @@ class SimLoop(asyncio.BaseEventLoop):
                     continue
                 if when > self.now:
                     self.now = when
+                    self.last_jump_step = self.steps
                 batch.append(handle)
             if not batch:
                 raise LoopStuckError("nothing is ready and no timer runs")
@@ -333,12 +341,18 @@ class SimLoop(asyncio.BaseEventLoop):
                     raise
                 except BaseException as error:
                     self.call_exception_handler({"message": f"exception in {handle!r}", "exception": error})
-            self.now += STEP_S
+            self.now += self.pass_s
             self.steps += len(batch)
             if self.steps >= self._next_cleanup_step:
                 self._clean_up()
             if self._stopping:  # type: ignore[attr-defined]
                 return
+
+    def callbacks_of_pass(self) -> Iterator[tuple[Callable[..., object], Process | None]]:
+        """Yield each callback of the current pass with its process."""
+        for handle in self._batch:
+            if handle._callback is not None:
+                yield handle._callback, handle._context.get(PROCESS)
 
     def _hold_if_paused(self, handle: SimHandle) -> bool:
         """Hold the callback back if its process is paused, and return whether it was held."""
@@ -359,6 +373,8 @@ class SimLoop(asyncio.BaseEventLoop):
         if self.steps >= self._next_gc_step:
             self._next_gc_step += GC_EVERY_STEPS
             gc.collect()
+        for callback in self.periodic_callbacks:
+            callback()
 
     def _write_to_self(self) -> None:
         """Do nothing: there is no other thread that could need to wake the loop."""

@@ -25,6 +25,7 @@ from tenfold.chaos.selftest.sim.faults.profiles import FaultProfile, LimitRanges
 from tenfold.chaos.selftest.sim.faults.toolkit import Fault, FaultToolkit
 from tenfold.chaos.selftest.sim.host import Host
 from tenfold.chaos.selftest.sim.oracles.failures import Failure, FailureKind
+from tenfold.chaos.selftest.sim.runtime.watchdog import Standstill
 from tenfold.chaos.selftest.sim.search.coverage import Coverage
 from tenfold.chaos.selftest.sim.search.pace import Pace
 from tenfold.chaos.selftest.verdict import check_workload
@@ -164,6 +165,10 @@ class SimulatedWorkload:
     @property
     def has_failed(self) -> bool:
         """Whether the workload has recorded a failure of its own, after which the run should end."""
+        return False
+
+    def record_standstill(self, standstill: Standstill) -> bool:
+        """If the code that has stopped the clock is a user's, record that as its mistake and return True."""
         return False
 
     def create_clients(self, context: WorkloadContext, /) -> BaseWorkload:

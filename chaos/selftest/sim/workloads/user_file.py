@@ -9,7 +9,7 @@ import asyncio
 import ctypes
 import random
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from contextvars import Context, ContextVar
 from pathlib import Path
 from types import FrameType
@@ -23,7 +23,7 @@ from tenfold.chaos.selftest.sim.faults.toolkit import Fault, FaultToolkit
 from tenfold.chaos.selftest.sim.oracles.failures import Failure, FailureKind
 from tenfold.chaos.selftest.sim.runtime.loop import Process, SimLoop
 from tenfold.chaos.selftest.sim.runtime.sandbox import SANDBOX, Sandbox, sandbox_patches
-from tenfold.chaos.selftest.sim.runtime.watchdog import watching_for_endless_loops
+from tenfold.chaos.selftest.sim.runtime.watchdog import Standstill
 from tenfold.chaos.selftest.sim.search.coverage import Coverage, observe_waits
 from tenfold.chaos.selftest.sim.search.pace import STEPS_PER_S, Pace
 from tenfold.chaos.selftest.sim.workloads.base import SimulatedWorkload
@@ -98,6 +98,9 @@ class FileWorkload(SimulatedWorkload):
     @property
     def has_failed(self) -> bool:
         return self._driver is not None and self._driver.has_failed
+
+    def record_standstill(self, standstill: Standstill) -> bool:
+        return self._driver is not None and self._driver.record_standstill(standstill)
 
     def history(self) -> History:
         history = super().history()
@@ -184,13 +187,11 @@ class SimulatedClients(BaseWorkload):
         self._coverage = coverage
         self._started_s = 0.0
         self._callbacks_of_setup = 0
-        self._watchdog = ExitStack()
         self._report_problem = self._loop.get_exception_handler()
         self._loop.set_exception_handler(self._handle_error)
         self._loop.before_callback = _activate_modules
 
     async def open(self) -> None:
-        self._watchdog.enter_context(watching_for_endless_loops(self._loop))
         await self._start(0, lambda program: program.run_setup(FUNCTION_TIMEOUT_S))
         self._started_s, self._callbacks_of_setup = self._loop.now, self._loop.steps
         if not self.has_failed:
@@ -211,7 +212,6 @@ class SimulatedClients(BaseWorkload):
         for number in list(self.sandboxes):
             self.kill(number)
         await self._wait_for_tasks()
-        self._watchdog.close()
         self._coverage.callbacks = self._loop.steps
 
     async def _wait_for_tasks(self) -> None:
@@ -253,6 +253,7 @@ class SimulatedClients(BaseWorkload):
             return
         self.files.append(file)
         _FILE.set(file)
+        sandbox.process.context.run(_FILE.set, file)  # for the callbacks of the network
         file.modules.activate()
         self.model = self.model or file.model
         client = await self._connect(sandbox, random.Random(seed), self._cluster.topology.client_zone(number))
@@ -292,6 +293,20 @@ class SimulatedClients(BaseWorkload):
             # The client would replace each cancelled sender. If it were closed, a retry loop would never wait.
             vars(program.client._batcher)["_start_worker_if_needed"] = lambda sender: None
         self._tasks.append(self._loop.create_task(_cancel_until_ended(self._loop, process), context=Context()))
+
+    def record_standstill(self, standstill: Standstill) -> bool:
+        """Record an error at the user's line, and return whether there is one. Later events are its consequences."""
+        line = next(filter(None, (file.find_line(standstill.stack) for file in self.files)), "")
+        if not line:
+            return False
+        for number, program in self.programs.items():
+            if self.sandboxes[number].process is standstill.process:
+                program.fail("error", f"{line}: {standstill.description}")
+            program.is_muted = True
+        if not self.has_failed:  # The process was still connecting, or had been killed.
+            self.recorder.record(PROGRAM, "fail", "error", note=f"{line}: {standstill.description}", client=0)
+            self._fail()
+        return True
 
     def _fail(self) -> None:
         self.has_failed = True

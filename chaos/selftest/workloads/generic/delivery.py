@@ -40,6 +40,8 @@ LATE_ACK_TIMEOUTS_RANGE = (1, 2)
 """The delay of such an acknowledgement, as a multiple of the visibility timeout."""
 RESEND_SHARE = 0.1
 """The probability that a send to an ordered lane is repeated although its outcome is known."""
+RESEND_INTERVAL_S = 0.05
+"""The least time from the start of a failed send to its repetition. A send can fail without any wait."""
 DEAD_LETTER_SHARE = 0.1
 """The share of receives that read the dead-letter queue."""
 POISON_EVERY = 16
@@ -235,6 +237,7 @@ class DeliveryWorkload(BaseWorkload):
 
         is_in_doubt = False
         while not self.stopping.is_set():
+            started_at = asyncio.get_running_loop().time()
             completion = await producer.process.call(SEND, lane.name, send(), value=" ".join(items), shard=lane.shard)
             if completion.type == "ok":
                 lane.outstanding.update(set(items) - lane.acknowledged)
@@ -244,6 +247,12 @@ class DeliveryWorkload(BaseWorkload):
                 return
             if not is_in_doubt and producer.rng.random() >= RESEND_SHARE:
                 return
+            if completion.type != "ok":
+                await self._pause_before_resend(started_at)
+
+    async def _pause_before_resend(self, started_at: float) -> None:
+        if (remaining_s := started_at + RESEND_INTERVAL_S - asyncio.get_running_loop().time()) > 0:
+            await self.wait_for_stop(remaining_s)
 
     async def _consume(self, lane: Lane, number: int, channel: Channel) -> None:
         """Receive and acknowledge batches until the workload is stopped."""

@@ -1,6 +1,7 @@
 """The virtual-time event loop: deterministic ordering, and each process's clock, pauses and death."""
 
 import asyncio
+from contextvars import ContextVar
 
 import pytest
 
@@ -94,3 +95,20 @@ def test_only_the_timers_of_a_killed_process_end_with_it(is_paused):
 
     run(loop, work())
     assert (beats.count("killed"), beats.count("survivor")) == (1, 4)
+
+
+def test_each_task_has_its_own_context_variables():
+    loop, variable = SimLoop(1), ContextVar("variable", default="unset")
+    process, other = (Process(name, HostClock(loop)) for name in ("process", "other"))
+
+    async def read():
+        return variable.get()
+
+    async def write_and_start_readers():
+        variable.set("set")
+        return [await loop.start(target, read(), "child") for target in (process, other)]
+
+    async def work():
+        return *await loop.start(process, write_and_start_readers(), "writer"), await loop.start(process, read(), "")
+
+    assert run(loop, work()) == ("set", "unset", "unset")

@@ -77,6 +77,7 @@ class SnsWorkload(DeliveryWorkload):
         topic = producer.lane
         items = [f"{topic.shard}-{item}" for item in items]  # A queue gets the items of several topics.
         while not self.stopping.is_set():
+            started_at = asyncio.get_running_loop().time()
             publish = asyncio.create_task(self._publish(topic, items))
             sends = (self._record_send(topic, queue, items, publish) for queue in self._subscribers(topic))
             is_accepted = all(await asyncio.gather(*sends))
@@ -84,6 +85,8 @@ class SnsWorkload(DeliveryWorkload):
                 return
             if is_accepted and producer.rng.random() >= RESEND_SHARE:
                 return
+            if not is_accepted:
+                await self._pause_before_resend(started_at)
 
     async def _publish(self, topic: Lane, items: list[str]) -> None:
         """Publish the items, but first let the `_record_send` tasks record their invocations."""

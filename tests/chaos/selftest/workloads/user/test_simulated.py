@@ -11,6 +11,7 @@ from tenfold.chaos.selftest.history import parse_history
 from tenfold.chaos.selftest.report.summary import story_lines
 from tenfold.chaos.selftest.sim.faults.toolkit import Fault
 from tenfold.chaos.selftest.sim.run import Options, run_seed
+from tenfold.chaos.selftest.sim.runtime import watchdog
 from tenfold.chaos.selftest.workloads.user.checker import check_and_draw
 from tests.chaos.selftest.workloads.user.designs import CONSUMER, INVOICES, TRANSFERS, write_workload
 
@@ -159,10 +160,39 @@ def test_a_run_without_evidence_is_unknown(simulate, source, reason):
     assert result.verdict == "unknown" and reason in result.reasons[0]
 
 
-def test_a_loop_that_never_waits_is_interrupted(simulate, monkeypatch):
-    monkeypatch.setattr("tenfold.chaos.selftest.sim.runtime.watchdog.STANDSTILL_CPU_S", 0.5)
-    result = simulate("\nimport time\nasync def step(client, history):\n  while time.time(): assert True")
-    assert result.verdict == "unknown" and result.reasons[0].startswith("design.py:4: the code ran for 0.5 s")
+@pytest.mark.parametrize(
+    ("body", "reason"),
+    [
+        ("while time.time(): assert True", "4: the code ran for 0.5 s"),
+        ("while True:\n    try: any(iter(lambda: 0, 1))\n    except: pass", "5: the code ran for 0.5 s"),
+        ("lock = threading.Lock(); lock.acquire(); lock.acquire()", "4: the code blocked for 0.5 s"),
+        ("while True: await asyncio.sleep(0)", "4: the code yielded"),
+        ("while True:\n    try: await asyncio.sleep(0)\n    except: pass", "5: the code yielded"),
+        ("async def nap(): await asyncio.sleep(0)\n  while True: await asyncio.gather(nap(), nap())", "5: the code yi"),
+        ("def again(): asyncio.get_running_loop().call_soon(again)\n  again()", "4: the code yielded"),
+    ],
+)
+def test_code_that_stops_the_clock_ends_the_run_with_its_line(simulate, monkeypatch, body, reason):
+    monkeypatch.setattr(watchdog, "STANDSTILL_CPU_S", 0.5 if "ran" in reason else 20)
+    monkeypatch.setattr(watchdog, "BLOCKED_S", 0.5 if "blocked" in reason else 30)
+    monkeypatch.setattr(watchdog, "BUSY_CALLBACKS_MAX", 20_000)
+    result = simulate(f"\nimport asyncio, threading, time\nasync def step(client, history):\n  {body}\n  assert True")
+    assert result.verdict == "unknown" and result.reasons[0].startswith(f"design.py:{reason}"), result.reasons
+
+
+def test_a_task_may_poll_for_a_reply(simulate, monkeypatch):
+    monkeypatch.setattr(watchdog, "BUSY_CALLBACKS_MAX", 200_000)
+    source = """
+    import asyncio
+    async def setup(client):
+        await client.kv.put("a", "1")
+        read = asyncio.create_task(client.kv.get("a"))
+        while not read.done():
+            await asyncio.sleep(0)
+    async def step(client, history):
+        assert await client.kv.get("a")
+    """
+    assert simulate(source).verdict == "ok"
 
 
 def test_a_kill_ends_a_retry_loop_with_a_bare_except(simulate):
