@@ -106,7 +106,8 @@ class _Probe:
         self._calls = calls
         self._lease_id = lease_id
         self._query_deadline_s = query_deadline_s
-        self._actors_max = calls.context.limits.lock_list_max
+        self._query_actors_max = calls.context.limits.lock_list_max
+        self._actors_max = max(2, self._query_actors_max)  # Any cycle has at least two.
         self._dead_end_valid_s = calls.context.limits.deadlock_probe_ms / 1000
         self._unresponsive_shards: set[int] = set()
 
@@ -183,10 +184,12 @@ class _Probe:
     async def _query_shard(self, shard: int, actors: list[str]) -> list[Edge]:
         """Return the edges of these actors in one shard, or none if the shard does not answer.
 
-        If the answer is truncated, each half of `actors` is queried separately.
+        If the query is too long or the answer is truncated, each half of `actors` is queried separately.
         """
         if shard in self._unresponsive_shards:
             return []
+        if len(actors) > self._query_actors_max:
+            return await self._query_halves(shard, actors)
         try:
             query = LockQuery(edges=LockEdges(owners=actors))  # Despite its name, `owners` lists actors.
             answer, _ = await self._calls.query(shard, query, self._query_deadline_s)
@@ -194,9 +197,7 @@ class _Probe:
             self._unresponsive_shards.add(shard)
             return []
         if answer.more and len(actors) > 1:
-            middle = len(actors) // 2
-            first_half = await self._query_shard(shard, actors[:middle])
-            return first_half + await self._query_shard(shard, actors[middle:])
+            return await self._query_halves(shard, actors)
         edges = []
         for wait in answer.edges:
             owner = wait.owner or wait.waiter  # An empty `owner` means that it is the same as the actor.
@@ -214,6 +215,10 @@ class _Probe:
                 )
                 edges.append(edge)
         return edges
+
+    async def _query_halves(self, shard: int, actors: list[str]) -> list[Edge]:
+        middle = len(actors) // 2
+        return await self._query_shard(shard, actors[:middle]) + await self._query_shard(shard, actors[middle:])
 
     def _shortest_cycle(self, edges: list[Edge], attempt: Attempt) -> list[Edge]:
         """Return the shortest path from `attempt` back to its own actor, or an empty list if there is none."""

@@ -97,6 +97,17 @@ async def test_a_queue_without_a_cycle_is_no_deadlock(cluster, client, in_one_sh
         await (await task).release()
 
 
+@with_cluster(shards=2, lock_list_max=1)
+async def test_a_cycle_of_two_is_found_even_if_a_query_may_name_only_one_actor(cluster, client):
+    a, b = cluster.name_in(1), cluster.name_in(2)
+    for name, actor in ((a, "x"), (b, "y")):
+        await client.lock.acquire(name, TTL_MS, how=LockOptions(actor=actor))
+    waiting = [start_waiting(client, b, "x"), start_waiting(client, a, "y")]
+    await cluster.wait_until(lambda: any(task.done() for task in waiting), "it is found")
+    assert [type(task.exception()) for task in waiting if task.done()] == [Deadlock]
+    await cancel_all(*waiting)
+
+
 @with_cluster(shards=2, lock_list_max=4)
 async def test_a_deadlock_is_found_among_more_edges_than_one_answer_holds(cluster, client):
     a, b, c, d = cluster.name_in(1), *(cluster.name_in(2, number) for number in range(3))
