@@ -10,11 +10,11 @@ from collections.abc import Sequence
 
 import structlog
 
-from tenfold.client.client import Client
 from tenfold.cluster.faults.handles import Handle
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.faults.rule import DURATION_MAX_S, Rule
 from tenfold.cluster.handle import ClusterHandle
+from tenfold.cluster.ports import Dial
 from tenfold.node.faults.channels import faulty_dial
 from tenfold.node.faults.network import Network
 from tenfold.node.faults.table import FaultTable
@@ -24,7 +24,7 @@ CLIENTS = "clients"
 
 
 class ClientLinks:
-    """Cuts the attached clients off from nodes."""
+    """Cuts clients off from nodes."""
 
     def __init__(self, cluster: ClusterHandle) -> None:
         self._cluster = cluster
@@ -38,11 +38,9 @@ class ClientLinks:
             self._nodes_by_address = {node_address: node for node, node_address in self._cluster.addresses.items()}
         return self._nodes_by_address.get(address, "")
 
-    def attach(self, client: Client) -> Client:
-        """Make a client that has not started yet follow the partitions, and return it."""
-        router = client._router  # A client that is created from a directory takes no `dial`.
-        router._dial = faulty_dial(self._network, router._dial)
-        return client
+    def wrap_dial(self, dial: Dial) -> Dial:
+        """Return a dial whose connections follow the partitions."""
+        return faulty_dial(self._network, dial)
 
     def cut(self, nodes: Sequence[str]) -> Handle:
         """Keep the clients from reaching the nodes, until the handle is removed."""

@@ -16,6 +16,7 @@ from tenfold.bench.harness.peers.servers import enter_temporary_directory
 from tenfold.chaos.nemesis.client_links import ClientLinks
 from tenfold.chaos.nemesis.real_target import RealTarget
 from tenfold.chaos.nemesis.target import Target
+from tenfold.chaos.selftest.tap.connections import follow_partitions
 from tenfold.client.client import Client
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.limits import DEFAULT
@@ -91,7 +92,7 @@ async def run_tenfold(election_timeout_ms: int, *, loses_power: bool) -> AsyncIt
         prepare_for_power_cuts(cluster.launcher)
     async with cluster:
         links = ClientLinks(cluster)
-        async with links.attach(Client(cluster.addresses)) as client:
+        async with follow_partitions(Client(cluster.addresses), links) as client:
             target = RealTarget(cluster, clients=links, election_timeout_s=election_timeout_ms / 1000)
             yield TenfoldSystem(cluster, client, target)
 

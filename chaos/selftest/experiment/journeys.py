@@ -9,6 +9,7 @@ from tenfold.chaos.selftest.journeys.catalog import load_journeys
 from tenfold.chaos.selftest.journeys.journey import LONG_DEADLINE_S
 from tenfold.chaos.selftest.journeys.runner import JourneyRunner
 from tenfold.chaos.selftest.sequences.catalog import services_of
+from tenfold.chaos.selftest.tap.connections import follow_partitions
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext
 from tenfold.client.client import Client
 from tenfold.client.clusters import create_client
@@ -26,8 +27,7 @@ def create_journeys(
     options: Options, cluster: ClusterHandle, links: ClientLinks | None, context: WorkloadContext
 ) -> JourneyRunner:
     def new_client() -> Client:
-        client = create_client(cluster, deadline_s=LONG_DEADLINE_S)
-        return links.attach(client) if links else client
+        return follow_partitions(create_client(cluster, deadline_s=LONG_DEADLINE_S), links)
 
     programs = {service: load_journeys(service) for service in services_of(options.workloads)}
     has_clock_faults = options.has_effect(Effect.SKEWS_CLOCK)

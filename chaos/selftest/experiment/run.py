@@ -61,6 +61,7 @@ from tenfold.chaos.selftest.recovery.limits import use_small_limits
 from tenfold.chaos.selftest.recovery.monitor import RecoveryMonitor
 from tenfold.chaos.selftest.recovery.node_logs import NodeLogs
 from tenfold.chaos.selftest.recovery.protocol_canary import ProtocolCanary
+from tenfold.chaos.selftest.tap.connections import follow_partitions
 from tenfold.chaos.selftest.verdict import probes_by_workload
 from tenfold.chaos.selftest.waiting import wait_with_progress
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, run_together, start_task
@@ -185,7 +186,7 @@ class _Experiment:
         self._logs = directory / LOGS
         self._probes: ProbeRunner | None = None
         self._monitor: RecoveryMonitor  # created with the history
-        self._canary_client = self._links.attach(create_client(cluster)) if self._links else create_client(cluster)
+        self._canary_client = follow_partitions(create_client(cluster), self._links)
         self._open_workloads = AsyncExitStack()
         self._start_ns = time.monotonic_ns()
 
@@ -398,9 +399,9 @@ async def open_client_slots(
     """
     topology = Topology.of(await cluster.shard_map())
     clients = [create_client(cluster, zone=topology.client_zone(position)) for position in range(CLIENTS)]
-    if links:
-        clients = [links.attach(client) for client in clients]
-    return [ClientSlot(await stack.enter_async_context(client), start_task) for client in clients]
+    return [
+        ClientSlot(await stack.enter_async_context(follow_partitions(client, links)), start_task) for client in clients
+    ]
 
 
 async def inject_kills(cluster: LocalCluster, duration_s: float, seed: int, path: Path, progress: Progress) -> int:

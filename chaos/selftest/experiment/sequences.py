@@ -14,6 +14,7 @@ from tenfold.chaos.selftest.sequences.catalog import load_tables, services_of
 from tenfold.chaos.selftest.sequences.dice import Conditions
 from tenfold.chaos.selftest.sequences.runner import Access, Plan, SequenceRunner
 from tenfold.chaos.selftest.sequences.sequence import CALL_DEADLINE_S
+from tenfold.chaos.selftest.tap.connections import follow_partitions
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext
 from tenfold.client.client import Client
 from tenfold.client.clusters import create_client
@@ -70,8 +71,7 @@ def create_sequences(
     options: Options, cluster: ClusterHandle, twin: LocalCluster, links: ClientLinks | None, context: WorkloadContext
 ) -> SequenceRunner:
     def new_client() -> Client:
-        client = create_client(cluster, deadline_s=CALL_DEADLINE_S)
-        return links.attach(client) if links else client
+        return follow_partitions(create_client(cluster, deadline_s=CALL_DEADLINE_S), links)
 
     conditions = Conditions(has_clock_faults=options.has_effect(Effect.SKEWS_CLOCK))
     rate_share = max(RATE_SHARE_MIN, (options.rate or RATE_PER_S) / RATE_PER_S)

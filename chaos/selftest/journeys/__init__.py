@@ -8,7 +8,6 @@ catalog.py    the guarantees, and the journeys of each service
 journey.py    what a journey can do, and the rules that apply to every call
 calls.py      a call that can be shown as Python, and the violation that names it
 ledger.py     compares what a consumer gets with what was written
-link.py       disconnects one client
 runner.py     runs the journeys, and records their results
 findings.py   turns those results into the results of guarantees
 

@@ -21,11 +21,13 @@ from typing import Any, TypeVar
 
 from tenfold.chaos.base.report.markup import shorten
 from tenfold.chaos.selftest.journeys.calls import Call, WrongResult, describe_difference
-from tenfold.chaos.selftest.journeys.link import Link
+from tenfold.chaos.selftest.tap.connections import Link, Tap, send_call
 from tenfold.chaos.selftest.workloads.generic.clients import Work, run_together
 from tenfold.chaos.selftest.workloads.probes.runner import is_outage
 from tenfold.client.client import Client
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.ports import Channel, ChannelBroken
+from tenfold.proto.gen import node_pb2
 
 R = TypeVar("R")
 
@@ -37,6 +39,8 @@ STEP_S = 0.5
 HOLD_S_MAX = 8.0
 """How long a journey keeps a call open while it waits for a disruption."""
 LATE_NEWS_SHARE = 0.7
+LONG_POLL_MS_MIN = 10_000
+"""A node gets a few seconds for one attempt of any other query."""
 SHOWN_ERROR_CHARACTERS_MAX = 120
 NOT_RETRIED = (Code.DISK_FULL, Code.OVERLOADED, Code.UNKNOWN_OUTCOME, Code.SESSION_EXPIRED)
 
@@ -64,7 +68,8 @@ class Journey:
         self.now_ns = course.now_ns
         self.prefix = prefix
         self.rng = Random(f"{seed}/{prefix}")
-        self.link = Link(client, course.now_ns, self._let_writers_advance)
+        self.link = Link(course.now_ns)
+        Tap(client, self._delay_failed_polls, self.link)
         self.prepared = asyncio.Event()
         self.is_over = False
         """Whether the cluster has healed and the disconnections have ended."""
@@ -115,6 +120,21 @@ class Journey:
 
     async def until_disruption(self) -> None:
         await self.pause(HOLD_S_MAX)
+
+    async def _delay_failed_polls(
+        self, channel: Channel, request: node_pb2.CallRequest, timeout_s: float
+    ) -> node_pb2.CallReply:
+        modes = [part.mode for part in request.requests]
+        is_long_poll = request.deadline_ms >= LONG_POLL_MS_MIN and modes == [node_pb2.QUERY]
+        try:
+            reply = await send_call(channel, request, timeout_s)
+        except ChannelBroken as error:
+            if is_long_poll and error.sent:
+                await self._let_writers_advance()
+            raise
+        if is_long_poll and reply.replies[0].code:
+            await self._let_writers_advance()
+        return reply
 
     async def _let_writers_advance(self) -> None:
         """Often keep a reader from resuming until there are new writes, which one that loses its position skips."""

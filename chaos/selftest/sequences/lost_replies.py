@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
-from tenfold.chaos.selftest.workloads.generic.interception import intercept_calls, send_call
+from tenfold.chaos.selftest.tap.connections import Tap, send_call
 from tenfold.client.client import Client
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.ports import Channel, ChannelBroken
@@ -54,7 +54,7 @@ class LostReplies:
             self.writes += committed
             raise ChannelBroken("the experiment has dropped this reply")
 
-        intercept_calls(client, lambda: lose_reply)
+        Tap(client, lose_reply)
 
     async def send_again(self, client: Client) -> None:
         """Send a copy of each write to its shard's present leader. As on a real network, it may not arrive."""

@@ -16,12 +16,7 @@ from typing import NamedTuple, TypeVar
 from tenfold.chaos.base.situations import Situation
 from tenfold.chaos.nemesis.failover import STEP_TIMEOUT_S, Failover
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
-from tenfold.chaos.selftest.workloads.generic.interception import (
-    InterceptedChannel,
-    Interceptor,
-    intercept_calls,
-    send_call,
-)
+from tenfold.chaos.selftest.tap.connections import Interceptor, Tap, TappedChannel, send_call
 from tenfold.chaos.selftest.workloads.probes.calls import CallRecorder
 from tenfold.client.client import Client
 from tenfold.client.kv.results import KvItem
@@ -106,9 +101,8 @@ class Trial:
         self._prepared = failover.prepared.expect()
         self._asked = failover.asked.expect() if asks_deposed else asyncio.Event()
         self._answered = failover.answered.expect() if asks_deposed else asyncio.Event()
-        self._interceptor: Interceptor | None = None
         self._has_asked_too_late = False
-        intercept_calls(client, lambda: self._interceptor)
+        self._tap = Tap(client)
 
     def new_name(self, shard_of: Callable[[str], int] | None = None) -> str:
         """Return an unused name that belongs to the trial's shard: as a key, or according to `shard_of`."""
@@ -168,7 +162,7 @@ class Trial:
         resumed node has stepped down.
         """
         channel = self.client._router.bulk_channel(self._failover.node)
-        assert isinstance(channel, InterceptedChannel)
+        assert isinstance(channel, TappedChannel)
         return channel.inner
 
     async def lose_reply_in_failover(
@@ -260,11 +254,11 @@ class Trial:
         return not self._failover.answered.has_passed
 
     async def _intercepting(self, interceptor: Interceptor, work: Awaitable[R]) -> R:
-        self._interceptor = interceptor
+        self._tap.interceptor = interceptor
         try:
             return await work
         finally:
-            self._interceptor = None
+            self._tap.interceptor = None
 
     def leave(self) -> None:
         """Stop holding up the fault."""

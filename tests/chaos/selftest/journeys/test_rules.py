@@ -12,8 +12,8 @@ from tenfold.chaos.selftest.journeys.calls import Call, WrongResult
 from tenfold.chaos.selftest.journeys.findings import check_journeys
 from tenfold.chaos.selftest.journeys.journey import Course, Journey
 from tenfold.chaos.selftest.journeys.ledger import Ledger, Receipts
-from tenfold.chaos.selftest.journeys.link import Link
 from tenfold.chaos.selftest.journeys.runner import PATIENCE_ANSWERS, JourneyRunner
+from tenfold.chaos.selftest.tap.connections import Link
 from tenfold.cluster.errors import Code, TenfoldError
 
 
@@ -148,7 +148,7 @@ async def result_of(*programs, error=None, is_healed=True):
 
 
 def test_a_violation_names_the_disconnection_in_which_its_call_began():
-    link = Link(MagicMock(), MagicMock(side_effect=[10, 20, 30]), AsyncMock())
+    link = Link(MagicMock(side_effect=[10, 20, 30]))
     for change in (link.cut, link.restore, link.restore, link.cut):
         change()
     assert [link.cuts_since(time_ns) for time_ns in (15, 25, 35)] == [[10, 30], [30], [30]]

@@ -1,7 +1,10 @@
-"""Disconnects one client from all nodes, as if they had crashed, while other clients carry on.
+"""Taps the connections of one client, to lose its replies, to send its requests elsewhere, or to disconnect it.
 
-A run has only a few faults of nodes, and they hardly ever fall between two requests of one call. A disconnection can
-begin at a chosen message. Unlike a network partition, it breaks the open calls and streams at once.
+A run has only a few faults of nodes, and they hardly ever fall between two requests of one call. A *disconnection* can
+begin at a chosen message. Unlike a network partition, it breaks the open calls and streams at once, as if all nodes had
+crashed, while other clients carry on.
+
+A client must be tapped before it starts.
 """
 
 from __future__ import annotations
@@ -10,38 +13,61 @@ import asyncio
 from bisect import bisect_left
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
-from typing import Any, TypeVar
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from tenfold.client.client import Client
-from tenfold.cluster.ports import Channel, ChannelBroken, Stream
+from tenfold.cluster.ports import Channel, ChannelBroken, Dial, Stream
 from tenfold.proto.gen import node_pb2
+
+if TYPE_CHECKING:
+    from tenfold.chaos.nemesis.client_links import ClientLinks
 
 R = TypeVar("R")
 
 DISCONNECTED = "the experiment has disconnected this client"
-LONG_POLL_MS_MIN = 10_000
+
+Interceptor = Callable[[Channel, node_pb2.CallRequest, float], Awaitable[node_pb2.CallReply]]
+"""Sends a request to shards in the client's place, given the channel, the request and the timeout in seconds."""
+
+
+async def send_call(channel: Channel, request: node_pb2.CallRequest, timeout_s: float) -> node_pb2.CallReply:
+    reply: node_pb2.CallReply = await channel.call("Node", "Call", request, timeout_s=timeout_s)
+    return reply
+
+
+def follow_partitions(client: Client, links: ClientLinks | None) -> Client:
+    """Subject a client to the faults that cut clients off from nodes, if the run has any, and return it."""
+    if links is not None:
+        _wrap_dial(client, links.wrap_dial)
+    return client
+
+
+def _wrap_dial(client: Client, wrap: Callable[[Dial], Dial]) -> None:
+    router = client._router  # A client that is created from a directory takes no `dial`.
+    router._dial = wrap(router._dial)
+
+
+class Tap:
+    """Hands a client's requests to `interceptor` whenever there is one. All its messages cross `link`, if given."""
+
+    def __init__(self, client: Client, interceptor: Interceptor | None = None, link: Link | None = None) -> None:
+        self.interceptor = interceptor
+        self.link = link
+        _wrap_dial(client, lambda dial: lambda address: TappedChannel(dial(address), self))
 
 
 class Link:
-    """The connections of a client that has not started yet.
+    """The state of a client's connections, which can be cut."""
 
-    `after_failed_poll` runs before the client learns that a node has failed one of its long polls.
-    """
-
-    def __init__(
-        self, client: Client, now_ns: Callable[[], int], after_failed_poll: Callable[[], Awaitable[None]]
-    ) -> None:
+    def __init__(self, now_ns: Callable[[], int]) -> None:
         self.is_cut = False
         self.cuts_ns: list[int] = []
         """When each disconnection began."""
-        self.after_failed_poll = after_failed_poll
         self._now_ns = now_ns
         self._restorations_ns: list[int] = []
         self._messages_left: int | None = None
         self._waits: list[asyncio.Timeout] = []
-        router = client._router
-        dial = router._dial
-        router._dial = lambda address: _LinkedChannel(dial(address), self)
 
     def cut_after(self, messages: int) -> None:
         """Let so many further requests, replies or blocks pass, and then cut."""
@@ -102,36 +128,42 @@ class Link:
             self._messages_left -= 1
 
 
-class _LinkedChannel:
-    def __init__(self, inner: Channel, link: Link) -> None:
-        self._inner = inner
-        self._link = link
+class TappedChannel:
+    """A connection to one node. Calls on `inner` bypass the tap."""
+
+    def __init__(self, inner: Channel, tap: Tap) -> None:
+        self.inner = inner
+        self._tap = tap
+        self._link = tap.link
 
     async def call(self, service: str, method: str, request: Any, *, timeout_s: float) -> Any:
-        async def send() -> Any:
-            try:
-                reply = await self._inner.call(service, method, request, timeout_s=timeout_s)
-            except ChannelBroken as error:
-                if error.sent and _is_long_poll(request):
-                    await self._link.after_failed_poll()
-                raise
-            if _is_long_poll(request) and reply.replies[0].code:
-                await self._link.after_failed_poll()
-            return reply
+        def send() -> Awaitable[Any]:
+            interceptor = self._tap.interceptor
+            if interceptor is not None and (service, method) == ("Node", "Call") and request.requests:
+                return interceptor(self.inner, request, timeout_s)
+            return self.inner.call(service, method, request, timeout_s=timeout_s)
 
-        return await self._link.carry(self._link.connect(), send)
+        return await (send() if self._link is None else self._link.carry(self._link.connect(), send))
 
-    async def replies(self, service: str, method: str, request: Any) -> AsyncGenerator[Any, None]:
-        connection = self._link.connect()
-        async with aclosing(self._inner.replies(service, method, request)) as replies:
-            while (reply := await self._link.carry(connection, lambda: anext(replies, None))) is not None:
-                yield reply
+    def replies(self, service: str, method: str, request: Any) -> AsyncGenerator[Any, None]:
+        open_replies = partial(self.inner.replies, service, method, request)
+        return open_replies() if self._link is None else _carry_replies(self._link, open_replies)
 
     def stream(self, service: str, method: str) -> Stream:
-        return _LinkedStream(self._inner.stream(service, method), self._link)
+        stream = self.inner.stream(service, method)
+        return stream if self._link is None else _LinkedStream(stream, self._link)
 
     async def close(self) -> None:
-        await self._inner.close()
+        await self.inner.close()
+
+
+async def _carry_replies(
+    link: Link, open_replies: Callable[[], AsyncGenerator[Any, None]]
+) -> AsyncGenerator[Any, None]:
+    connection = link.connect()
+    async with aclosing(open_replies()) as replies:
+        while (reply := await link.carry(connection, lambda: anext(replies, None))) is not None:
+            yield reply
 
 
 class _LinkedStream:
@@ -151,10 +183,3 @@ class _LinkedStream:
 
     def cancel(self) -> None:
         self._inner.cancel()
-
-
-def _is_long_poll(request: object) -> bool:
-    """A node gets a few seconds for one attempt of any other query."""
-    if not isinstance(request, node_pb2.CallRequest) or request.deadline_ms < LONG_POLL_MS_MIN:
-        return False
-    return [part.mode for part in request.requests] == [node_pb2.QUERY]
