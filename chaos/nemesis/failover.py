@@ -1,6 +1,6 @@
 """Stages a failover, so that probes can act just before it and just after it.
 
-A probe is a short scenario that checks one guarantee (see the package `workloads/probes`). A random fault rarely falls
+A probe is a short scenario that checks one guarantee (see `selftest/scenarios`). A random fault rarely falls
 between two chosen requests, so the fault and the probes wait for each other:
 
 1. The probes prepare their data in a shard that the victim leads.
@@ -16,18 +16,29 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from typing import Protocol
 
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology
+from tenfold.proto.gen import node_pb2
 
 POLL_S = 0.1
 STEP_TIMEOUT_S = 10.0
 """Several elections fit into this time, also on a busy host."""
 ELECTION_TIMEOUTS_PER_STEP = 5
 """With a long election timeout, the wait for other leaders lasts this many instead."""
+
+
+class Leaders(Protocol):
+    """What a staged failover needs to know of a cluster, real or simulated."""
+
+    async def leaders(self) -> dict[int, str]:
+        """Return the leader of each shard that has one."""
+
+    async def _status_of(self, node: str) -> node_pb2.StatusReply | None:
+        """Return what one node reports, or None if it does not answer in time."""
 
 
 class Rendezvous:
@@ -60,6 +71,8 @@ class Failover:
         self.is_clean = is_clean
         self.election_timeout_s = DEFAULT_TOPOLOGY.election_timeout_s
         self.injected_at = math.inf
+        self.clock: Callable[[], float] = lambda: math.inf
+        """The clock of the probes, which they set."""
         self.prepared = Rendezvous()
         self.asked = Rendezvous()
         self.answered = Rendezvous()
@@ -69,19 +82,22 @@ class Failover:
         self.claimed_shards: Collection[int] = ()
         """The shards that the victim still claimed to lead after it had resumed."""
 
-    async def follow_leader(self, cluster: ClusterHandle) -> None:
+    def note_injection(self) -> None:
+        self.injected_at = self.clock()
+
+    async def follow_leader(self, cluster: Leaders) -> None:
         """Aim at the present leader of the probes' shard. A node that has just recovered takes its shards back."""
         leaders = await cluster.leaders()
         if self.shards:
             self.node = leaders.get(self.shards[0], self.node)
         self.shards = [shard for shard in self.shards if leaders.get(shard) == self.node]
 
-    async def confirm_leader(self, cluster: ClusterHandle) -> None:
+    async def confirm_leader(self, cluster: Leaders) -> None:
         """Drop the shards that the victim no longer leads, because they will not meet the fault."""
         leaders = await cluster.leaders()
         self.shards = [shard for shard in self.shards if leaders.get(shard) == self.node]
 
-    async def wait_for_successors(self, cluster: ClusterHandle) -> None:
+    async def wait_for_successors(self, cluster: Leaders) -> None:
         """Let the probes go on once other nodes lead the victim's shards, or the time for that is up."""
         moved_shards: set[int] = set()
         with suppress(TimeoutError):
@@ -91,7 +107,7 @@ class Failover:
                     moved_shards.update(shard for shard, node in (await cluster.leaders()).items() if node != self.node)
         self.end(moved_shards.intersection(self.shards))
 
-    async def wait_for_answers(self, cluster: ClusterHandle) -> None:
+    async def wait_for_answers(self, cluster: Leaders) -> None:
         """Note what the resumed victim claims to lead, and wait until it has answered the probes.
 
         A victim that has stepped down refuses their reads, faulty or not. A read that arrived first takes one
@@ -126,7 +142,7 @@ class FailoverObserver(Protocol):
         """Wait for the running probes, and return whether one that suits such a fault has had no occasion yet."""
 
 
-async def led_data_shards(cluster: ClusterHandle, node: str, probes: FailoverObserver) -> list[int]:
+async def led_data_shards(cluster: Leaders, node: str, probes: FailoverObserver) -> list[int]:
     """Return the data shards that a node leads. The probes use the first, so those that they want come first."""
     shards = [shard for shard, leader in sorted((await cluster.leaders()).items()) if shard and leader == node]
     return sorted(shards, key=lambda shard: shard not in probes.wanted_shards)

@@ -11,7 +11,7 @@ rolling restarts caused no errors.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
@@ -33,7 +33,6 @@ from tenfold.chaos.selftest.checkers.leaders import was_starved
 from tenfold.chaos.selftest.checkers.losses import explain_loss
 from tenfold.chaos.selftest.checkers.node_exceptions import NODES_CLEAN
 from tenfold.chaos.selftest.checkers.outages import find_outages, find_unexplained_outages
-from tenfold.chaos.selftest.checkers.overlaps import withdraw_overlapping
 from tenfold.chaos.selftest.checkers.result import (
     CheckResult,
     Progress,
@@ -50,13 +49,12 @@ from tenfold.chaos.selftest.checkers.timeline import (
     timeline_start_ns,
 )
 from tenfold.chaos.selftest.history import ABORTED_BY_CALLER, Header, History, HistoryError
-from tenfold.chaos.selftest.journeys.catalog import long_calls_of
-from tenfold.chaos.selftest.journeys.findings import add_journey_findings
-from tenfold.chaos.selftest.sequences.catalog import TRANSPARENCY, TRANSPARENT, services_of, transparency_of
+from tenfold.chaos.selftest.overlaps import withdraw_overlapping
+from tenfold.chaos.selftest.scenarios.findings import add_scenario_findings
 from tenfold.chaos.selftest.sequences.findings import add_sequence_findings
+from tenfold.chaos.selftest.sequences.guarantee import FAULT_TRANSPARENT, TRANSPARENT
+from tenfold.chaos.selftest.service import scenarios_by_workload, scenarios_of, service_of, services_of, transparency_of
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadSpec
-from tenfold.chaos.selftest.workloads.probes.findings import add_probe_findings
-from tenfold.chaos.selftest.workloads.probes.trial import Probe
 from tenfold.chaos.selftest.workloads.registry import (
     DEFAULT_WORKLOAD,
     is_workload_file,
@@ -120,7 +118,7 @@ def _blame_workloads(check: CheckResult) -> CheckResult:
     blamed = {
         name: msgspec.structs.replace(result, verdict=Verdict.VIOLATION)
         for name, result in check.result.loads.items()
-        if services.intersection(services_of([name]))
+        if service_of(name) in services - {""}
     }
     labels = {f"verdict for {shown_workload_name(name)}" for name in blamed}
     return replace(
@@ -131,7 +129,7 @@ def _blame_workloads(check: CheckResult) -> CheckResult:
 
 
 def _check_whole_run(history: History, path: Path) -> CheckResult:
-    check = add_cluster_findings(_check_workloads(history, path), history)
+    check = add_cluster_findings(_check_workloads(history, path), history, service_of)
     failures, undecided = _rolling_restart_problems(history, check.result)
     violations = [failure.text for failure in failures]
     undecided += recovery_problems(history)
@@ -187,28 +185,15 @@ def guarantees_of(workloads: Iterable[str]) -> dict[str, Guarantee]:
     guarantees: dict[str, Guarantee] = {}
     for name, spec in specs.items():
         guarantees |= {guarantee.full_name(name): guarantee for guarantee in spec.guarantees}
-    guarantees |= {probe.name: probe.guarantee for spec in specs.values() for probe in spec.probes}
-    return guarantees | long_calls_of(specs) | transparency_of(specs)
+    of_services = [*(scenario.guarantee for scenario in scenarios_of(list(specs))), *transparency_of(specs)]
+    return guarantees | {guarantee.full_name(""): guarantee for guarantee in of_services}
 
 
 def requirable_names(workloads: Iterable[str]) -> list[str]:
     """Return the names that `--require` accepts in a run of these workloads."""
     guarantees = guarantees_of(workloads)
-    transparent = [TRANSPARENT] if guarantees.keys() & TRANSPARENCY.keys() else []
+    transparent = [TRANSPARENT] if TRANSPARENT in map(_group_of, guarantees) else []
     return [ALL_GUARANTEES, OF_CLUSTER, *transparent, *guarantees, *CLUSTER_GUARANTEES]
-
-
-def probes_by_workload(workloads: Sequence[str]) -> dict[str, list[Probe]]:
-    """Return the probes of each workload.
-
-    A shared probe runs once. It belongs to the workload that is named after its service, or else to the first.
-    """
-    owners: dict[Probe, str] = {}
-    for name in workloads:
-        for probe in load_spec(name).probes:
-            if probe not in owners or name == probe.guarantee.service:
-                owners[probe] = name
-    return {name: [probe for probe, owner in owners.items() if owner == name] for name in workloads}
 
 
 def unmet_requirements(
@@ -227,7 +212,7 @@ def unmet_requirements(
 
 
 def _group_of(guarantee: str) -> str:
-    if guarantee in TRANSPARENCY:
+    if guarantee.endswith(FAULT_TRANSPARENT):
         return TRANSPARENT
     return OF_CLUSTER if guarantee in CLUSTER_GUARANTEES else ALL_GUARANTEES
 
@@ -266,7 +251,7 @@ def _rolling_restart_problems(history: History, result: Result) -> _Problems:
     if failed:
         text = f"{len(failed)} operations failed during rolling restarts; none should"
         workload = failed[0].workload or workload_names(history.header)[0]
-        service = next(iter(services_of([workload])), workload)
+        service = service_of(workload) or workload
         violations.append(Witness(text, failed[:1], seen_ns=failed[0].done_ns, service=service))
     if result.unknown:
         undecided.append(f"{result.unknown} operations have an unknown outcome during rolling restarts; none should")
@@ -283,15 +268,14 @@ def _check_workloads(history: History, path: Path) -> CheckResult:
     if unknown := [name for name in names if name not in modules and not is_workload_file(name)]:
         raise HistoryError(1, f"workload: {unknown[0]!r} is not one of {', '.join(modules)}")
     checks = {}
-    for name, probes in probes_by_workload(names).items():
+    for name, scenarios in scenarios_by_workload(names).items():
         part = history if len(names) == 1 else history.for_workload(name)
         own_steps = [event for event in history.sequences if event.f == shown_workload_name(name)]
         part = msgspec.structs.replace(part, sequences=own_steps)  # They add to the confidence in the result.
-        checks[name] = add_probe_findings(check_workload(name, load_spec(name), part, path), history, probes)
-    for service in services_of(names):  # Its journeys and sequences run once, like a shared probe.
-        owner = service if service in names else next(name for name in names if services_of([name]) == [service])
-        checks[owner] = add_journey_findings(checks[owner], history, service)
-        checks[owner] = add_sequence_findings(checks[owner], history, [service])
+        checks[name] = add_scenario_findings(check_workload(name, load_spec(name), part, path), history, scenarios)
+    for service in services_of(names):  # Its sequences run once, like a shared scenario.
+        owner = service if service in names else next(name for name in names if service_of(name) == service)
+        checks[owner] = add_sequence_findings(checks[owner], history, transparency_of([service]))
     combined = claiming_only_exercised(checks[names[0]] if len(names) == 1 else _combine_checks(checks))
     return replace(combined, workloads={name: check.result for name, check in checks.items()})
 

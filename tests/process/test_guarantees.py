@@ -9,7 +9,7 @@ import pytest
 
 from docs.generate.guarantees import APPEND_WORKLOADS, HEADINGS_BY_WORKLOAD
 from tenfold.chaos.selftest.checkers.cluster import CLUSTER_GUARANTEES
-from tenfold.chaos.selftest.sequences.catalog import TRANSPARENCY
+from tenfold.chaos.selftest.sequences.guarantee import FAULT_TRANSPARENT
 from tenfold.chaos.selftest.verdict import guarantees_of
 from tests.process.command import running_cluster, start_command, tenfold, wait_until
 from tests.waiting import keep_fault_for
@@ -51,7 +51,7 @@ def planted_runs():
 @pytest.mark.parametrize(("workload", "faults", "bug", "names"), list(planted_runs()))
 def test_a_planted_bug_violates_its_guarantee(workload, faults, bug, names, tmp_path):
     # The occasions of the other workloads come with the first fault.
-    needs_many_faults = workload in ("lock", *APPEND_WORKLOADS) or TRANSPARENCY.keys() & set(names)
+    needs_many_faults = workload in ("lock", *APPEND_WORKLOADS) or any(FAULT_TRANSPARENT in name for name in names)
     needs_housekeeping = bug in ("copies-need-nothing", "empty-disks-sleep")
     duration = "15s" if needs_many_faults or needs_housekeeping else "3s"
     code, results, output = run_chaos(

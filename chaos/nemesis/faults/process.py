@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 from contextlib import ExitStack
 
@@ -98,7 +97,7 @@ class RollingRestarts(FaultRounds):
             if self.probes is not None:
                 failover = await stage_failover(self._cluster, node, self.probes, is_clean=True)
                 await failover.confirm_leader(self._cluster)
-                failover.injected_at = time.monotonic()
+                failover.note_injection()
             restart = await self._steps.run("roll", node, self._cluster.rolling_restart(node), within_s=STEP_TIMEOUT_S)
             if failover is not None:
                 failover.end(failover.shards)  # No leadership outlasts a restart.

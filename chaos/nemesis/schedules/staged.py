@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Sequence
 
 from tenfold.chaos.nemesis.effects import Effect, Step
-from tenfold.chaos.nemesis.failover import POLL_S, Failover, FailoverObserver, led_data_shards
+from tenfold.chaos.nemesis.failover import POLL_S, Failover, FailoverObserver, Leaders, led_data_shards
 from tenfold.chaos.nemesis.fault import NodeFault
 from tenfold.chaos.nemesis.runner import Nemesis
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.faults.kinds import Direction, Kind
 from tenfold.cluster.faults.rule import Rule
-from tenfold.cluster.handle import ClusterHandle
 
 CUT_OFF_BEFORE_KILL_S = 0.5
 """At most half an election timeout, so that the victim still takes itself for the leader when it dies."""
@@ -22,7 +20,7 @@ CUT_OFF_BEFORE_KILL_S = 0.5
 class StagedFault(NodeFault):
     """Wraps the fault of a failover. If that stops the victim, the same step first cuts it off from the other nodes."""
 
-    def __init__(self, fault: NodeFault, failover: Failover, probes: FailoverObserver, cluster: ClusterHandle) -> None:
+    def __init__(self, fault: NodeFault, failover: Failover, probes: FailoverObserver, cluster: Leaders) -> None:
         super().__init__(fault.target, fault.nodes, fault.entry)
         self._fault = fault
         self._failover = failover
@@ -53,7 +51,7 @@ class StagedFault(NodeFault):
         elif self._failover.is_pause:
             await self._cut_off(Direction.BOTH)
         await self._fault.inject()
-        self._failover.injected_at = time.monotonic()
+        self._failover.note_injection()
 
     async def _cut_off(self, direction: Direction) -> None:
         try:
@@ -83,7 +81,7 @@ class TimelineProbes:
     The victim is not cut off first, so only the probes take part that a clean restart would exercise too.
     """
 
-    def __init__(self, nemesis: Nemesis, probes: FailoverObserver, cluster: ClusterHandle) -> None:
+    def __init__(self, nemesis: Nemesis, probes: FailoverObserver, cluster: Leaders) -> None:
         self._nemesis = nemesis
         self._probes = probes
         self._cluster = cluster
@@ -105,7 +103,7 @@ class TimelineProbes:
             return
         failover.prepared.has_passed = True
         await asyncio.gather(failover.confirm_leader(self._cluster), self._nemesis.inject(fault, position))
-        failover.injected_at = time.monotonic()
+        failover.note_injection()
         self._nemesis.start_task(self._failovers.pop(position).wait_for_successors(self._cluster), "failover")
 
     def release(self, position: int) -> None:

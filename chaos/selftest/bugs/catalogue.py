@@ -13,7 +13,6 @@ from tenfold.chaos.selftest.bugs import (
     health,
     isolation,
     log,
-    long_calls,
     members,
     pages,
     reads,
@@ -40,7 +39,6 @@ MODULES = (
     pages,
     transactions,
     isolation,
-    long_calls,
 )
 """The modules that define bugs, in the order in which `tenfold sim bugs` searches for them."""
 ALL_BUGS: MappingProxyType[str, Bug] = MappingProxyType({bug.name: bug for module in MODULES for bug in module.BUGS})

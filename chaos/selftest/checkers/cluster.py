@@ -15,7 +15,7 @@ crashed        a node has stopped by itself
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 
 import msgspec
@@ -71,7 +71,7 @@ CLUSTER_GUARANTEES = {
 }
 
 
-def add_cluster_findings(check: CheckResult, history: History) -> CheckResult:
+def add_cluster_findings(check: CheckResult, history: History, service_of: Callable[[str], str]) -> CheckResult:
     """Return the result of the workloads with the guarantees of the cluster, and the situations that arose."""
     faults = NodeFaults(history)
     comparisons = [event for event in history.cluster_events if event.f == COMPARED]
@@ -84,7 +84,7 @@ def add_cluster_findings(check: CheckResult, history: History) -> CheckResult:
     health = NodeHealth(history)
     available, silences = check_availability(history, health)
     stable, depositions = check_stability(history, health)
-    clean, exceptions = check_exceptions(history)
+    clean, exceptions = check_exceptions(history, service_of)
     violations += [*silences, *depositions, *exceptions]
     rows = [
         available,

@@ -15,29 +15,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from enum import StrEnum
-from types import MappingProxyType
 from typing import NamedTuple, Protocol
 
 import msgspec
 
 from tenfold.chaos.base.report.markup import format_count
-
-SERVICE_BY_WORKLOAD = MappingProxyType(
-    {
-        "kv": "kv",
-        "lock": "lock",
-        "queue": "queue",
-        "sqs": "queue",
-        "stream": "stream",
-        "kafka": "stream",
-        "blob": "blob",
-        "s3": "blob",
-        "cache": "cache",
-        "redis": "cache",
-        "jobs": "cache",
-    }
-)
-"""The core service that each workload uses."""
 
 
 class GuaranteeResult(StrEnum):
@@ -96,6 +78,8 @@ class Guarantee(NamedTuple):
     """Replaces the workload in the full name, if the guarantee is the same for all workloads of a service."""
     is_in_all: bool = True
     """False if `--require all` leaves it out, because runs and histories of earlier releases must keep passing."""
+    needs_processes: str = ""
+    """Why only real processes can check it, as a sentence for the reference. It is empty if the simulator can."""
 
     def full_name(self, workload: str) -> str:
         return f"{self.service or workload}-{self.name}"

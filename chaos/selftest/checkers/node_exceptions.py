@@ -14,7 +14,7 @@ log-read   `ok` if the log of `node` was read to its end, and `info` if the logs
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
 from tenfold.chaos.base.report.clock import shown_s
@@ -22,7 +22,7 @@ from tenfold.chaos.base.report.markup import format_count, shorten
 from tenfold.chaos.nemesis.catalog import has_effect, step_named
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.selftest.checkers.excuses import SECOND_NS, Excuses
-from tenfold.chaos.selftest.checkers.guarantees import SERVICE_BY_WORKLOAD, Assessment, Guarantee
+from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
 from tenfold.chaos.selftest.checkers.result import Witness
 from tenfold.chaos.selftest.history import Event, History
 
@@ -68,8 +68,8 @@ class Raised(NamedTuple):
     summary: str
     location: str
     """The innermost line of Tenfold's code, or ""."""
-    service: str
-    """The core service whose code is innermost on the stack, or ""."""
+    packages: tuple[str, ...]
+    """The engines, protocols and clients on the stack, from the innermost outwards."""
 
     @property
     def is_silence(self) -> bool:
@@ -103,11 +103,11 @@ def parse_tracebacks(text: str) -> Iterator[Raised]:
             match["type"],
             summary=shorten(match["type"] + match["message"], MESSAGE_CHARACTERS_MAX),
             location=":".join(frames[0]) if frames else "",
-            service=next(filter(None, map(SERVICE_BY_WORKLOAD.get, packages)), ""),
+            packages=tuple(packages),
         )
 
 
-def check_exceptions(history: History) -> tuple[list[Assessment], list[Witness]]:
+def check_exceptions(history: History, service_of: Callable[[str], str]) -> tuple[list[Assessment], list[Witness]]:
     """Return the row, and a violation for each line that raised. An earlier release's history has no row by default."""
     events = [event for event in history.cluster_events if event.f in (EXCEPTION, LOG_READ)]
     if not events:
@@ -125,7 +125,7 @@ def check_exceptions(history: History) -> tuple[list[Assessment], list[Witness]]
                 is_during_fault=is_during_fault, has_damaged_files=_has_damaged_files(history, event)
             ):
                 continue
-            witness = _witness(event, raised)
+            witness = _witness(event, raised, service=next(filter(None, map(service_of, raised.packages)), ""))
             if raised.is_silence:
                 question = f"{witness.text}; no fault was active, but a busy host can cause this too"
                 undecided.setdefault((raised.type, raised.location), question)
@@ -146,12 +146,12 @@ def _logged_ns(event: Event) -> int:
     return event.time if event.occurred_ns is None else event.occurred_ns
 
 
-def _witness(event: Event, raised: Raised) -> Witness:
+def _witness(event: Event, raised: Raised, service: str) -> Witness:
     seen_ns = event.occurred_ns or None
     text = raised.describe(event.node or "", event.note)
     if seen_ns is not None:
         text += f" (first seen at {shown_s(seen_ns):.2f} s)"
-    return Witness(text, guarantee=NODES_CLEAN.name, service=raised.service, seen_ns=seen_ns)
+    return Witness(text, guarantee=NODES_CLEAN.name, service=service, seen_ns=seen_ns)
 
 
 def _has_damaged_files(history: History, exception: Event) -> bool:

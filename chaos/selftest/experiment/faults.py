@@ -16,6 +16,7 @@ from tenfold.chaos.base.convergence import wait_until_converged
 from tenfold.chaos.nemesis.ambush import Ambush
 from tenfold.chaos.nemesis.catalog import fault_named, step_named
 from tenfold.chaos.nemesis.effects import Effect
+from tenfold.chaos.nemesis.failover import FailoverObserver
 from tenfold.chaos.nemesis.faults.clock import ClockFaults
 from tenfold.chaos.nemesis.runner import Nemesis
 from tenfold.chaos.nemesis.schedules.random import RandomSchedule, plan_faults
@@ -33,7 +34,6 @@ from tenfold.chaos.selftest.history import (
 )
 from tenfold.chaos.selftest.recovery.monitor import RecoveryMonitor
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, run_together
-from tenfold.chaos.selftest.workloads.probes.runner import ProbeRunner
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.local_cluster import LocalCluster
 
@@ -56,7 +56,7 @@ class FaultPhase:
     recorder: Recorder
     monitor: RecoveryMonitor
     workloads: Sequence[BaseWorkload]
-    probes: ProbeRunner | None
+    probes: FailoverObserver | None
     clocks: ClockFaults | None
     logs: Path
     progress: Progress

@@ -68,7 +68,7 @@ async def run_under_load(
     recorder.record_fault("ok", "healed")
     progress(reading)
     for workload in workloads:
-        await _read_back(workload, READ_BACK_TIMEOUT_S, progress)
+        await wait_with_progress(_final_reads_of(workload), workload.read_back(), READ_BACK_TIMEOUT_S, progress)
 
 
 async def _run_until_faults_end(
@@ -104,17 +104,13 @@ async def _run_until_faults_end(
             await wait_with_progress("the clients' last operations", workload_task, STEP_TIMEOUT_S, progress)
 
 
-async def _read_back(workload: BaseWorkload, timeout_s: float, progress: Progress) -> None:
-    """Make a workload's final reads. Raises RecoveryError if they do not end."""
-    name = workload.recorder.workload or DEFAULT_WORKLOAD
-    await wait_with_progress(f"the final reads of {name}", workload.read_back(), timeout_s, progress)
+def _final_reads_of(workload: BaseWorkload) -> str:
+    return f"the final reads of {workload.recorder.workload or DEFAULT_WORKLOAD}"
 
 
 async def _try_to_read_back(workload: BaseWorkload, timeout_s: float, progress: Progress) -> None:
-    """Make the final reads that an unhealed cluster allows, if the workload's checker can trust them."""
-    if workload.reads_back_unhealed:
-        with suppress(RecoveryError, TenfoldError):
-            await _read_back(workload, timeout_s, progress)
+    with suppress(RecoveryError, TenfoldError):
+        await wait_with_progress(_final_reads_of(workload), workload.read_back_unhealed(), timeout_s, progress)
 
 
 async def _report_progress(workloads: Sequence[BaseWorkload], nemesis: Nemesis, progress: Progress) -> None:

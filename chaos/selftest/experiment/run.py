@@ -20,6 +20,7 @@ from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.nemesis.catalog import cuts_clients, step_named
 from tenfold.chaos.nemesis.client_links import ClientLinks
 from tenfold.chaos.nemesis.effects import Effect
+from tenfold.chaos.nemesis.failover import FailoverObserver
 from tenfold.chaos.nemesis.faults.clock import ClockFaults
 from tenfold.chaos.nemesis.real_target import PausableWorkers, RealTarget
 from tenfold.chaos.nemesis.runner import Nemesis
@@ -37,11 +38,10 @@ from tenfold.chaos.selftest.experiment.artifacts import (
 )
 from tenfold.chaos.selftest.experiment.faults import FaultPhase
 from tenfold.chaos.selftest.experiment.forecast import reading_phase, starting_phase
-from tenfold.chaos.selftest.experiment.journeys import create_journeys, suits_journeys
 from tenfold.chaos.selftest.experiment.options import Options
 from tenfold.chaos.selftest.experiment.phases import STEP_TIMEOUT_S, run_final_checks, run_under_load
+from tenfold.chaos.selftest.experiment.scenarios import choose_scenarios, create_stage
 from tenfold.chaos.selftest.experiment.sequences import (
-    BACKGROUND_PROBE_PAUSE_S,
     create_sequences,
     create_twin,
     favours_sequences,
@@ -50,7 +50,6 @@ from tenfold.chaos.selftest.experiment.sequences import (
 )
 from tenfold.chaos.selftest.history import (
     INTERRUPTED,
-    PROBE,
     Header,
     Recorder,
     make_header,
@@ -61,12 +60,11 @@ from tenfold.chaos.selftest.recovery.limits import use_small_limits
 from tenfold.chaos.selftest.recovery.monitor import RecoveryMonitor
 from tenfold.chaos.selftest.recovery.node_logs import NodeLogs
 from tenfold.chaos.selftest.recovery.protocol_canary import ProtocolCanary
+from tenfold.chaos.selftest.scenarios.runner import ScenarioRunner
 from tenfold.chaos.selftest.tap.connections import follow_partitions
-from tenfold.chaos.selftest.verdict import probes_by_workload
 from tenfold.chaos.selftest.waiting import wait_with_progress
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, run_together, start_task
 from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, ProcessContext, WorkloadContext
-from tenfold.chaos.selftest.workloads.probes.runner import CALL_DEADLINE_S, ProbeRunner
 from tenfold.chaos.selftest.workloads.registry import load_spec, shown_workload_name
 from tenfold.client.clusters import create_client
 from tenfold.cluster.handle import ClusterHandle
@@ -184,7 +182,7 @@ class _Experiment:
         # Some workloads start worker processes. Each writes its own history here, in a folder named after the workload.
         self._worker_histories = directory / "parts"
         self._logs = directory / LOGS
-        self._probes: ProbeRunner | None = None
+        self._probes: FailoverObserver | None = None
         self._monitor: RecoveryMonitor  # created with the history
         self._canary_client = follow_partitions(create_client(cluster), self._links)
         self._open_workloads = AsyncExitStack()
@@ -219,14 +217,12 @@ class _Experiment:
                 await stack.enter_async_context(self._open_workloads)
                 context = self._create_context(recorder, slots)
                 sequences = await self._open_sequences(context)
-                journeys = await self._open_journeys(context)
+                scenarios = await self._open_scenarios(context)
                 workloads = [
                     await self._open_workload(name, load_spec(name).create, context) for name in self._options.workloads
                 ]
                 workloads += await self._open_canaries(context)
-                self._probes = self._open_probes(stack, recorder)
-                workloads += [self._probes] if self._probes is not None else []
-                await self._run_workloads([*workloads, *sequences, *journeys], context)
+                await self._run_workloads([*workloads, *sequences, *scenarios], context)
         finally:
             files = sorted(self._worker_histories.glob("*/*.jsonl"))
             merge_worker_histories(self._history_path, {file: file.parent.name for file in files})
@@ -313,37 +309,16 @@ class _Experiment:
         create = partial(create_sequences, self._options, self._cluster, self._twin, self._links)
         return [await self._open_workload("sequences", create, context)]
 
-    async def _open_journeys(self, context: WorkloadContext) -> list[BaseWorkload]:
-        """Like the sequences, they need a temporary cluster with faults, on a host that is not crowded."""
-        if self._twin is None or not suits_journeys(self._options):
+    async def _open_scenarios(self, context: WorkloadContext) -> list[BaseWorkload]:
+        has_twin = self._twin is not None
+        scenarios = choose_scenarios(self._options, context.recorder, has_twin=has_twin)
+        if not scenarios:
             return []
-        create = partial(create_journeys, self._options, self._cluster, self._links)
-        return [await self._open_workload("journeys", create, context)]
-
-    def _open_probes(self, stack: AsyncExitStack, recorder: Recorder) -> ProbeRunner | None:
-        """Return the runner of the workloads' probes, or None if none are to run. `stack` closes it."""
-        options = self._options
-        probes = [probe for group in probes_by_workload(options.workloads).values() for probe in group]
-        # With the shipped limits, a run would have to wait for background work.
-        probes = [probe for probe in probes if options.small_limits or not probe.background]
-        if not probes:
-            return None
-        if advice := options.obstacle_to_probes:
-            for probe in probes:
-                recorder.record(PROBE, "info", probe.name, note=advice)
-            return None
-        if options.timeline and not options.faults:  # This is shown if the timeline gives a probe no occasion.
-            for probe in (probe for probe in probes if not probe.background):
-                advice = f"needs a staged failover; add `faults: [{probe.guarantee.faults}]`"
-                recorder.record(PROBE, "info", probe.name, note=advice)
-        new_client = partial(create_client, self._cluster, deadline_s=CALL_DEADLINE_S)
-        runner = ProbeRunner(
-            recorder.for_workload("probes"), probes, new_client, options.shards, options.seed, options.all_faults
-        )
-        if self._favours_sequences:
-            runner.background_pause_s = BACKGROUND_PROBE_PAUSE_S
-        stack.push_async_callback(runner.close)
-        return runner
+        recorder = context.recorder.for_workload("scenarios")
+        stage = create_stage(self._options, self._cluster, self._links, recorder, has_twin=has_twin)
+        runner = ScenarioRunner(stage, scenarios)
+        self._probes = runner.failovers
+        return [await self._open_workload("scenarios", lambda _: runner, context)]
 
     async def _run_workloads(self, workloads: Sequence[BaseWorkload], context: WorkloadContext) -> None:
         """Run the workloads under faults, and then their final checks.

@@ -10,10 +10,10 @@ from tenfold.chaos.nemesis.client_links import ClientLinks
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.selftest.experiment.options import RATE_PER_S, Options
 from tenfold.chaos.selftest.history import SEQUENCE, Event, Recorder
-from tenfold.chaos.selftest.sequences.catalog import load_tables, services_of
 from tenfold.chaos.selftest.sequences.dice import Conditions
 from tenfold.chaos.selftest.sequences.runner import Access, Plan, SequenceRunner
 from tenfold.chaos.selftest.sequences.sequence import CALL_DEADLINE_S
+from tenfold.chaos.selftest.service import load_tables, services_of
 from tenfold.chaos.selftest.tap.connections import follow_partitions
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext
 from tenfold.client.client import Client

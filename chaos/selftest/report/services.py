@@ -14,11 +14,11 @@ from tenfold.chaos.base.verdicts import Verdict, worst_verdict
 from tenfold.chaos.selftest.checkers.cluster import CLUSTER_GUARANTEES
 from tenfold.chaos.selftest.checkers.guarantees import (
     MOST_TELLING_FIRST,
-    SERVICE_BY_WORKLOAD,
     Assessment,
     GuaranteeResult,
 )
 from tenfold.chaos.selftest.checkers.result import CheckResult, Result, describe_writes
+from tenfold.chaos.selftest.service import service_of as core_service_of
 from tenfold.chaos.selftest.verdict import combine_results
 
 CLUSTER = "cluster"
@@ -40,7 +40,7 @@ class ServiceRow(NamedTuple):
 def service_of(name: str) -> str:
     """Return the service of a built-in workload, or of a guarantee with this full name."""
     prefix = name.partition("-")[0]
-    return CLUSTER if name in CLUSTER_GUARANTEES else SERVICE_BY_WORKLOAD.get(prefix, prefix)
+    return CLUSTER if name in CLUSTER_GUARANTEES else core_service_of(prefix) or prefix
 
 
 def group_by_service(assessments: Iterable[Assessment]) -> dict[str, list[Assessment]]:

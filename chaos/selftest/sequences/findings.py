@@ -19,7 +19,7 @@ from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
 from tenfold.chaos.selftest.checkers.result import CheckResult, Witness
 from tenfold.chaos.selftest.history import Event, History, HistoryError, line_of_event
-from tenfold.chaos.selftest.sequences.catalog import TRANSPARENCY, TRANSPARENT
+from tenfold.chaos.selftest.sequences.guarantee import TRANSPARENT
 from tenfold.chaos.selftest.sequences.steps import CONTENTS, Comparison, Script
 from tenfold.chaos.selftest.sequences.story import FailedSequence, RecordedStep, find_node_faults
 
@@ -33,22 +33,22 @@ class Findings(NamedTuple):
     """The sequence of each violation."""
 
 
-def add_sequence_findings(check: CheckResult, history: History, services: Iterable[str]) -> CheckResult:
-    """Return a workload's result with the findings of these services' sequences."""
-    findings = check_sequences(history, services)
+def add_sequence_findings(check: CheckResult, history: History, guarantees: Iterable[Guarantee]) -> CheckResult:
+    """Return a workload's result with the findings of the sequences that check these guarantees."""
+    findings = check_sequences(history, guarantees)
     if findings.violations or findings.undecided:
         check = check.with_findings(findings.violations, findings.undecided, lost=0)
     return replace(check, guarantees=[*check.guarantees, *findings.rows])
 
 
-def check_sequences(history: History, services: Iterable[str]) -> Findings:
+def check_sequences(history: History, guarantees: Iterable[Guarantee]) -> Findings:
     """Compare the recorded replies. A history of an earlier release has none. Raises HistoryError."""
     findings = Findings([], [], [], [])
-    services = set(services)
-    for name, guarantee in TRANSPARENCY.items():
+    for guarantee in guarantees:
+        name = guarantee.full_name("")
         events = [event for event in history.sequences if event.f == guarantee.service]
         is_required = not {name, TRANSPARENT}.isdisjoint(history.header.options.get("require", ()))
-        if guarantee.service in services and (events or is_required):
+        if events or is_required:
             advice = (events[0].note or guarantee.advice) if events else "the history has no generated sequences"
             _check_service(guarantee._replace(name=name, advice=advice), events, history, findings)
     return findings

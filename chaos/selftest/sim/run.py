@@ -32,15 +32,15 @@ from tenfold.chaos.nemesis.entry import Entry
 from tenfold.chaos.nemesis.faults.clients import FAULTS_OF_CLIENTS
 from tenfold.chaos.nemesis.schedules.timeline import Timeline
 from tenfold.chaos.selftest.bugs.patch import patched
-from tenfold.chaos.selftest.checkers.guarantees import SERVICE_BY_WORKLOAD, Assessment, GuaranteeResult
+from tenfold.chaos.selftest.checkers.guarantees import Assessment, GuaranteeResult
 from tenfold.chaos.selftest.checkers.node_exceptions import parse_tracebacks
-from tenfold.chaos.selftest.checkers.overlaps import withdraw_overlapping
 from tenfold.chaos.selftest.checkers.replicas import find_disagreements
 from tenfold.chaos.selftest.checkers.timeline import TimedFault, find_timed_faults
-from tenfold.chaos.selftest.sequences.catalog import load_tables, services_of
+from tenfold.chaos.selftest.overlaps import withdraw_overlapping
 from tenfold.chaos.selftest.sequences.dice import Conditions
 from tenfold.chaos.selftest.sequences.runner import Plan
 from tenfold.chaos.selftest.sequences.steps import Script
+from tenfold.chaos.selftest.service import CORE_SERVICES, load_tables, services_of
 from tenfold.chaos.selftest.sim.cluster import SimCluster, Termination
 from tenfold.chaos.selftest.sim.convergence import (
     choose_minimal_quorum,
@@ -144,7 +144,7 @@ class Options(msgspec.Struct, frozen=True):
     def services(self) -> list[str]:
         """The core services of the workloads."""
         if self.workload == "all":
-            return [service for service in services_of(SERVICE_BY_WORKLOAD) if find_workload_class(service)]
+            return [service for service in CORE_SERVICES if find_workload_class(service)]
         return services_of(name.strip() for name in self.workload.split(","))
 
     def for_sequences(self) -> Options:

@@ -11,8 +11,9 @@ from tenfold.chaos.cli import app
 from tenfold.chaos.selftest.bugs import planted_node
 from tenfold.chaos.selftest.bugs.catalogue import ALL_BUGS
 from tenfold.chaos.selftest.history import PROBE, Recorder, make_header
-from tenfold.chaos.selftest.verdict import guarantees_of, probes_by_workload
-from tenfold.chaos.selftest.workloads.probes.runner import is_outage
+from tenfold.chaos.selftest.scenarios.scenario import OnFailover, is_outage
+from tenfold.chaos.selftest.service import scenarios_by_workload, scenarios_of
+from tenfold.chaos.selftest.verdict import guarantees_of
 from tenfold.client.cli.output import run_app
 from tenfold.cluster.errors import Code, TenfoldError
 
@@ -97,8 +98,14 @@ def test_every_guarantee_of_the_six_building_blocks_has_a_planted_bug():
 
 
 def test_workloads_of_one_service_run_its_probes_once():
-    probes = probes_by_workload(["s3", "blob"])
-    assert probes["blob"] and not probes["s3"] and probes_by_workload(["s3"])["s3"] == probes["blob"]
+    probes = scenarios_by_workload(["s3", "blob"])
+    assert probes["blob"] and not probes["s3"] and scenarios_by_workload(["s3"])["s3"] == probes["blob"]
+
+
+def test_a_scenario_that_names_its_workloads_runs_only_beside_those():
+    native = {scenario.name for scenario in set(scenarios_of(["redis"])) - set(scenarios_of(["jobs"]))}
+    assert native == {"cache-retry-safe", "cache-load-current"}
+    assert {scenario.name for scenario in scenarios_by_workload(["jobs", "redis"])["redis"]} == native
 
 
 def test_a_node_that_would_outlive_its_parent_refuses_a_planted_bug(tmp_path):
@@ -123,7 +130,7 @@ def test_only_an_outage_excuses_the_error_of_a_probe(code, message, is_excused):
 
 
 def test_background_work_is_required_only_by_its_name(check):
-    staged = [("ok", probe.name, {}) for probe in probes_by_workload(["kv"])["kv"] if not probe.background]
+    staged = [("ok", probe.name, {}) for probe in scenarios_of(["kv"]) if isinstance(probe.trigger, OnFailover)]
     assert [check("--require", name, probes=staged)[0] for name in ("all", "kv-swept")] == [0, 2]
 
 

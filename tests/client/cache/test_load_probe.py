@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from tenfold.chaos.selftest.scenarios.scenario import NoOccasion, Violated
 from tenfold.chaos.selftest.services.cache import native_probes
-from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Violated
 from tenfold.node.engines.cache.memory.load_leases import LoadLeases
 from tests.client.cache.cache_world import IN_MEMORY, returning
 

@@ -9,12 +9,15 @@ refers to it. `BodyReferences` counts those references, and garbage collection d
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from contextlib import suppress
 
 from tenfold.chaos.selftest.bugs.patch import collect_bugs, plant
 from tenfold.client.blob import chunk_upload
 from tenfold.client.blob.coding import ErasureCode
+from tenfold.client.blob.operations import BlobOperations
 from tenfold.cluster.blobs.redundancy import Layout
+from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.formats.chunks import BLOCK_BYTES
 from tenfold.node.engines.blob import handover
 from tenfold.node.engines.blob.chunk_service import ChunkService
@@ -25,7 +28,7 @@ from tenfold.node.engines.blob.requests import ListObjects, OpContext, PutObject
 from tenfold.node.engines.blob.survey import Survey
 from tenfold.node.engines.blob.versions import ObjectVersions
 from tenfold.node.storage import chunks
-from tenfold.proto.gen.blob_pb2 import BlobAnswer, BlobBody, BlobResult, Chunks, ListChunks
+from tenfold.proto.gen.blob_pb2 import BlobAnswer, BlobBody, BlobObject, BlobResult, Chunks, ListChunks
 
 ORIGINAL_PUT = Objects.put
 ORIGINAL_CONFIRM = handover.Handover._confirm
@@ -129,6 +132,16 @@ def listings_are_cached(objects: Objects, query: ListObjects) -> BlobAnswer:
     """A repeated listing returns its first answer."""
     answers: dict[str, BlobAnswer] = objects.__dict__.setdefault("_listings", {})
     return answers.setdefault(repr(query), ORIGINAL_LIST(objects, query))
+
+
+@plant(BlobOperations, "_read_with_retries", simulated=False, workload="blob")
+async def downloads_end_at_errors(
+    blobs: BlobOperations, record: BlobObject, start: int = 0, end: int | None = None
+) -> AsyncIterator[bytes]:
+    """A download takes a block that no node sends for the end of the object."""
+    with suppress(TenfoldError):
+        async for block in blobs.read_blocks(record, start, end):
+            yield block
 
 
 BUGS = collect_bugs(vars())

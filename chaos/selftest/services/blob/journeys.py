@@ -11,8 +11,9 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, NamedTuple
 
-from tenfold.chaos.selftest.journeys.calls import Call
-from tenfold.chaos.selftest.journeys.journey import SHORT_DEADLINE_S, STEP_S, Journey
+from tenfold.chaos.selftest.scenarios.call import Call
+from tenfold.chaos.selftest.scenarios.journey import SHORT_DEADLINE_S, STEP_S, Journey
+from tenfold.chaos.selftest.scenarios.scenario import Scenario, WholeRun, journeys, long_calls
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
 from tenfold.client.blob import files
 from tenfold.client.blob.file_objects import Reader, Writer
@@ -244,12 +245,14 @@ def _use_short_pages(client: Client) -> None:
     blobs.run_query = query_short_page
 
 
+LONG_CALLS = long_calls(
+    "blob", "An interrupted transfer or listing neither skips nor repeats data.", bug="downloads-end-at-errors"
+)
+USES_FILES = "It transfers a local file."
 JOURNEYS = (
-    read_replicas,
-    read_encrypted_fragments,
-    download_to_file,
-    upload_replicas,
-    upload_encrypted_fragments,
-    upload_in_parts,
-    list_objects,
+    *journeys(LONG_CALLS, read_replicas, read_encrypted_fragments),
+    Scenario(LONG_CALLS, download_to_file, trigger=WholeRun(), needs_processes=USES_FILES),
+    *journeys(LONG_CALLS, upload_replicas, upload_encrypted_fragments),
+    Scenario(LONG_CALLS, upload_in_parts, trigger=WholeRun(), needs_processes=USES_FILES),
+    *journeys(LONG_CALLS, list_objects),
 )

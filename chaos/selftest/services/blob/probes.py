@@ -9,9 +9,10 @@ from functools import partial
 
 from tenfold.chaos.selftest.checkers import register
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
-from tenfold.chaos.selftest.workloads.probes import scenarios
-from tenfold.chaos.selftest.workloads.probes.scenarios import ADD_FAILOVERS, ADD_PAUSES
-from tenfold.chaos.selftest.workloads.probes.trial import Probe, Trial, Violated, expect
+from tenfold.chaos.selftest.scenarios import steps
+from tenfold.chaos.selftest.scenarios.scenario import OnFailover, Scenario, Violated, expect
+from tenfold.chaos.selftest.scenarios.steps import ADD_FAILOVERS, ADD_PAUSES
+from tenfold.chaos.selftest.scenarios.trial import Trial
 from tenfold.client.blob.state import s3_error_name
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.formats.chunks import BLOCK_BYTES
@@ -63,14 +64,14 @@ async def _new_bucket(trial: Trial) -> str:
 async def write_to_doomed_leader(trial: Trial) -> None:
     blob = trial.client.blob
     bucket = await _new_bucket(trial)
-    keys = await scenarios.write_through_failover(trial, [lambda key: blob.put(bucket, key, key)])
-    scenarios.require_all(keys, [key for key in keys if await blob.get(bucket, key) == key.encode()])
+    keys = await steps.write_through_failover(trial, [lambda key: blob.put(bucket, key, key)])
+    steps.require_all(keys, [key for key in keys if await blob.get(bucket, key) == key.encode()])
 
 
 async def read_from_deposed_leader(trial: Trial) -> None:
     blob = trial.client.blob
     bucket = await _new_bucket(trial)
-    await scenarios.check_deposed_read(trial, partial(blob.put, bucket, "key"), partial(blob.get, bucket, "key"))
+    await steps.check_deposed_read(trial, partial(blob.put, bucket, "key"), partial(blob.get, bucket, "key"))
 
 
 async def abandon_uploads(trial: Trial) -> None:
@@ -132,15 +133,14 @@ async def write_conditionally(trial: Trial) -> None:
 
 
 PROBES = (
-    Probe(
+    Scenario(
         DURABLE,
         write_to_doomed_leader,
         "the writes to a failing leader were kept",
-        needs_crash=True,
-        may_ask_deposed=True,
+        OnFailover(needs_crash=True, may_ask_deposed=True),
     ),
-    Probe(LINEARIZABLE, read_from_deposed_leader, "a deposed leader refused a read", asks_deposed=True),
-    Probe(WHOLE, abandon_uploads, "abandoned uploads left no object, and a complete one had every byte"),
-    Probe(LISTED, list_after_changes, "listings showed each change at once", may_ask_deposed=True),
-    Probe(CONDITIONAL, write_conditionally, "writes with an outdated condition were refused"),
+    Scenario(LINEARIZABLE, read_from_deposed_leader, "a deposed leader refused a read", OnFailover(asks_deposed=True)),
+    Scenario(WHOLE, abandon_uploads, "abandoned uploads left no object, and a complete one had every byte"),
+    Scenario(LISTED, list_after_changes, "listings showed each change at once", OnFailover(may_ask_deposed=True)),
+    Scenario(CONDITIONAL, write_conditionally, "writes with an outdated condition were refused"),
 )

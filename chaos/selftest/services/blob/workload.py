@@ -24,7 +24,7 @@ from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.history import History
 from tenfold.chaos.selftest.services.blob.file_watch import watching_files
 from tenfold.chaos.selftest.services.blob.housekeeping import HOUSEKEEPING, with_housekeeping
-from tenfold.chaos.selftest.services.blob.probes import NOT_CHECKED, PROBES
+from tenfold.chaos.selftest.services.blob.probes import NOT_CHECKED
 from tenfold.chaos.selftest.workloads.generic import register
 from tenfold.chaos.selftest.workloads.generic.intact_files import INTACT_FILES
 from tenfold.client.blob.file_objects import Reader
@@ -153,7 +153,6 @@ def check_blobs(history: History, path: Path) -> CheckResult:
 WORKLOAD = register.register_spec(BlobRegisters, OPERATIONS_PER_KEY)._replace(
     check=check_blobs,
     guarantees=(*REGISTER_GUARANTEES, *HOUSEKEEPING),
-    probes=PROBES,
     not_checked=NOT_CHECKED,
     final_checks=[INTACT_FILES],
     observers=[watching_files],

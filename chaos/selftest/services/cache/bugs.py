@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
+from typing import Any
 
 import msgspec
 
 from tenfold.chaos.selftest.bugs.patch import collect_bugs, plant
+from tenfold.client.cache import Cache
+from tenfold.client.kv.results import Key
+from tenfold.cluster.errors import TenfoldError
 from tenfold.node.engines.cache.durable.database import Database
 from tenfold.node.engines.cache.durable.keyspace import Batch, DurableKeyspace
 from tenfold.node.engines.cache.durable.layout import Writes
@@ -20,6 +25,7 @@ from tenfold.node.engines.cache.persistence.ordering import WriteOrdering
 from tenfold.node.engines.cache.sharding.handover import Handover
 from tenfold.proto.gen.txn_pb2 import Txn, TxnOp
 
+ORIGINAL_GET = Cache.get
 ORIGINAL_FLUSH = PersistedKeyspace.flush
 ORIGINAL_INVALIDATE = PersistedKeyspace.invalidate_if_stale
 ORIGINAL_RUN_TRANSACTION = Database._run_transaction
@@ -113,6 +119,14 @@ def cache_values_return(handover: Handover, shard: int, term: int) -> int:
     """A leader that has discarded its keys answers as if it had never served, so an older leader's keys return."""
     replica = handover._env.shards.replicas.get(shard)
     return 0 if replica is None else replica.previous_terms.get(term, 0)
+
+
+@plant(Cache, "get", simulated=False, workload="cache")
+async def outages_read_as_misses(cache: Cache, key: Key, **options: Any) -> bytes | None:
+    """A key counts as missing while its shard cannot be reached."""
+    with suppress(TenfoldError):
+        return await ORIGINAL_GET(cache, key, **options)
+    return None
 
 
 BUGS = collect_bugs(vars())

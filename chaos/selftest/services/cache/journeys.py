@@ -6,8 +6,9 @@ import asyncio
 from collections.abc import Awaitable
 from contextlib import suppress
 
-from tenfold.chaos.selftest.journeys.calls import Call, WrongResult
-from tenfold.chaos.selftest.journeys.journey import STEP_S, Journey
+from tenfold.chaos.selftest.scenarios.call import Call
+from tenfold.chaos.selftest.scenarios.journey import STEP_S, Journey
+from tenfold.chaos.selftest.scenarios.scenario import journeys, long_calls
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
 
 DURABLE = 0
@@ -40,7 +41,7 @@ async def read_many(journey: Journey) -> None:
             if db == IN_MEMORY:
                 await asyncio.gather(*(put(db, key, None) for key in stored))
             expiring = f"{journey.prefix}/expired-{number}"
-            if not journey.course.has_clock_faults and await put(db, expiring, EXPIRED_TTL_S):
+            if not journey.stage.has_clock_faults and await put(db, expiring, EXPIRED_TTL_S):
                 wanted.insert(journey.rng.randrange(KEYS), expiring)
             await asyncio.sleep(2 * EXPIRED_TTL_S)
             await journey.until_disruption()
@@ -97,7 +98,7 @@ async def _load_across_change(journey: Journey, db: int, key: str, change: Call[
         with journey.attempting(call, deadline_s):
             value = await call()
             if must_be_new and value != source:
-                raise WrongResult(call, f"gave {value!r} instead of {source!r} after `{change}`", since_ns)
+                raise call.violated(f"gave {value!r} instead of {source!r} after `{change}`", since_ns)
             if value != b"old":
                 journey.expect(call, value, source, since_ns)
         is_loading.set()
@@ -147,7 +148,7 @@ async def share_loader(journey: Journey) -> None:
         call = Call(journey.client.cache.load, key, loader, ttl=FRESH_S, stale=stale_s, db=IN_MEMORY).within(deadline_s)
         with journey.attempting(call), suppress(_SourceDown):
             if (value := await call()) not in loaded:
-                raise WrongResult(call, f"gave {value!r} instead of a value that its loader had returned", since_ns)
+                raise call.violated(f"gave {value!r} instead of a value that its loader had returned", since_ns)
             journey.confirm(call)
 
     for _ in journey.rounds():
@@ -156,4 +157,5 @@ async def share_loader(journey: Journey) -> None:
         await journey.pause()
 
 
-JOURNEYS = (read_many, load_during_changes, share_loader)
+LONG_CALLS = long_calls("cache", "A loader that runs through a fault undoes no write.", bug="outages-read-as-misses")
+JOURNEYS = journeys(LONG_CALLS, read_many, load_during_changes, share_loader)

@@ -5,17 +5,19 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 
+from tenfold.chaos.selftest.scenarios.scenario import NoOccasion, Scenario, expect
+from tenfold.chaos.selftest.scenarios.trial import Trial
 from tenfold.chaos.selftest.services.cache.probes import (
     BOUND_DATABASE,
     DURABLE_DATABASE,
+    IN_DURABLE_SHARD,
     cache_guarantee,
-    durable_probe,
     require_durable_database,
     run_redis,
 )
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
-from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Trial, expect
 from tenfold.client.cache import CACHE_DATABASE
 from tenfold.cluster.errors import TenfoldError
 
@@ -95,7 +97,8 @@ async def _delete_during_load(trial: Trial, db: int, then: Callable[[], Awaitabl
     expect(await trial.client.cache.get(key, db=db), None, f"after a delete during its load, {key} in database {db}")
 
 
+native_probe = partial(Scenario, trigger=IN_DURABLE_SHARD, workloads=("cache", "redis"))
 NATIVE_PROBES = (
-    durable_probe(RETRY_SAFE, retry_overwritten_put, "a native retry undid no write"),
-    durable_probe(LOAD_CURRENT, delete_during_loads, "no load stored its value over a delete"),
+    native_probe(RETRY_SAFE, retry_overwritten_put, "a native retry undid no write"),
+    native_probe(LOAD_CURRENT, delete_during_loads, "no load stored its value over a delete"),
 )

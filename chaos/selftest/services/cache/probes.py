@@ -7,19 +7,18 @@ from __future__ import annotations
 
 import asyncio
 import math
-import random
-import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
+from tenfold.chaos.selftest.scenarios import steps
+from tenfold.chaos.selftest.scenarios.scenario import NoOccasion, OnFailover, Scenario, expect
+from tenfold.chaos.selftest.scenarios.steps import ADD_FAILOVERS, ADD_PAUSES
+from tenfold.chaos.selftest.scenarios.trial import Trial
 from tenfold.chaos.selftest.services.cache.volatile_expiry import expire_cached_keys
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
 from tenfold.chaos.selftest.workloads.generic.redis_pool import redis_pool
-from tenfold.chaos.selftest.workloads.probes import scenarios
-from tenfold.chaos.selftest.workloads.probes.scenarios import ADD_FAILOVERS, ADD_PAUSES
-from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Probe, Trial, expect
 from tenfold.client.cache.connection import Connection, RedisCommand, RedisReply
 from tenfold.client.cache.settings import durable_key_prefix
 from tenfold.cluster.errors import TenfoldError
@@ -142,8 +141,8 @@ async def write_to_doomed_leader(trial: Trial) -> None:
     key = trial.new_name()
     async with _connections(trial, CONNECTIONS) as connections:
         writers = [partial(_push, connection, key) for connection in connections]
-        acknowledged = await scenarios.write_through_failover(trial, writers, scenarios.POLL_S)
-    scenarios.require_all(acknowledged, set(await _read_list(trial, key)))
+        acknowledged = await steps.write_through_failover(trial, writers, steps.POLL_S)
+    steps.require_all(acknowledged, set(await _read_list(trial, key)))
 
 
 async def read_from_deposed_leader(trial: Trial) -> None:
@@ -170,8 +169,8 @@ async def read_from_deposed_leader(trial: Trial) -> None:
 async def _leave_after_resumption(trial: Trial) -> None:
     """End the old leader's isolation once it has had time to answer. A correct node waits until it is reconnected."""
     while not trial.is_deposed_leader_running:
-        await asyncio.sleep(scenarios.POLL_S)
-    await asyncio.sleep(scenarios.SHORT_TIMER_S)
+        await asyncio.sleep(steps.POLL_S)
+    await asyncio.sleep(steps.SHORT_TIMER_S)
     trial.leave()
 
 
@@ -195,19 +194,19 @@ async def repeat_commands(trial: Trial) -> None:
 
     async def append(connection: Connection, element: str) -> None:
         nonlocal has_repeated
-        sent_at = time.monotonic()
+        sent_at = trial.now_s()
         (entry_id,) = await connection.execute(_command(f"XADD {key} * element {element}"))
-        waited_s = time.monotonic() - sent_at
+        waited_s = trial.now_s() - sent_at
         run_s = int(entry_id.partition(b"-")[0]) / 1000
         if connection in last_run_s:
             has_repeated |= was_repeated(run_s - last_run_s[connection], trial.fault_time - sent_at, waited_s)
         last_run_s[connection] = run_s
-        await asyncio.sleep(random.uniform(0, min(waited_s, scenarios.POLL_S)))
+        await asyncio.sleep(trial.rng.uniform(0, min(waited_s, steps.POLL_S)))
 
     # Only a node that survives the fault can repeat a command.
     async with _connections(trial, CONNECTIONS, avoiding=trial.victim) as connections:
         writers = [partial(append, connection) for connection in connections]
-        await scenarios.write_through_failover(trial, writers, pause_s=0)
+        await steps.write_through_failover(trial, writers, pause_s=0)
     elements = [element for _, (_, element) in await run_redis(trial, f"XRANGE {key} - +")]
     expect(len(elements) - len(set(elements)), 0, f"the number of elements that were added twice to {key}")
     if not has_repeated:
@@ -235,7 +234,7 @@ async def write_pairs(trial: Trial) -> None:
             await connection.execute(_command(f"WATCH {watched}"))
         await run_redis(trial, f"SET {watched} changed")
         writers = [partial(push_in_transaction, transacting), partial(push_in_script, scripting)]
-        await scenarios.write_through_failover(trial, writers)
+        await steps.write_through_failover(trial, writers)
         await run_together(map(commit_after_watch, watching))
     # One script reads both lengths, because a write of unknown outcome may still arrive.
     difference = b"return redis.call('LLEN', KEYS[1]) - redis.call('LLEN', KEYS[2])"
@@ -253,7 +252,7 @@ async def expire_keys(trial: Trial) -> None:
         return await run_redis(trial, f"GET {key}") is None
 
     await require_durable_database(trial)
-    await scenarios.check_timers(trial, "TTL", start, has_expired)
+    await steps.check_timers(trial, "TTL", start, has_expired)
 
 
 async def change_cached_key(trial: Trial) -> None:
@@ -278,15 +277,28 @@ async def change_cached_key(trial: Trial) -> None:
     await change_in_store(b"last")
 
 
-durable_probe = partial(Probe, routing_key=durable_key_prefix(DURABLE_DATABASE))
+IN_DURABLE_SHARD = OnFailover(routing_key=durable_key_prefix(DURABLE_DATABASE))
 PROBES = (
-    durable_probe(DURABLE, write_to_doomed_leader, "the writes to a failing leader were kept", needs_crash=True),
-    durable_probe(LINEARIZABLE, read_from_deposed_leader, "a deposed leader returned no old value", asks_deposed=True),
-    durable_probe(
-        APPLIED_ONCE, repeat_commands, "no command in flight ran twice", needs_crash=True, needs_unconfirmed_writes=True
+    Scenario(
+        DURABLE,
+        write_to_doomed_leader,
+        "the writes to a failing leader were kept",
+        IN_DURABLE_SHARD._replace(needs_crash=True),
     ),
-    durable_probe(ATOMIC, write_pairs, "no pair of keys was half written"),
-    durable_probe(EXPIRES, expire_keys, "keys expired, and none early", unless_fault="clock"),
-    Probe(VOLATILE_EXPIRES, expire_cached_keys, "cached keys expired on time"),
-    Probe(INVALIDATED, change_cached_key, "the cache followed each write to the store"),
+    Scenario(
+        LINEARIZABLE,
+        read_from_deposed_leader,
+        "a deposed leader returned no old value",
+        IN_DURABLE_SHARD._replace(asks_deposed=True),
+    ),
+    Scenario(
+        APPLIED_ONCE,
+        repeat_commands,
+        "no command in flight ran twice",
+        IN_DURABLE_SHARD._replace(needs_crash=True, needs_unconfirmed_writes=True),
+    ),
+    Scenario(ATOMIC, write_pairs, "no pair of keys was half written", IN_DURABLE_SHARD),
+    Scenario(EXPIRES, expire_keys, "keys expired, and none early", IN_DURABLE_SHARD, needs_true_clocks=True),
+    Scenario(VOLATILE_EXPIRES, expire_cached_keys, "cached keys expired on time"),
+    Scenario(INVALIDATED, change_cached_key, "the cache followed each write to the store"),
 )

@@ -11,9 +11,10 @@ from __future__ import annotations
 import asyncio
 from typing import NamedTuple
 
+from tenfold.chaos.selftest.scenarios.scenario import NoOccasion, Violated
+from tenfold.chaos.selftest.scenarios.steps import POLL_S
+from tenfold.chaos.selftest.scenarios.trial import Trial
 from tenfold.chaos.selftest.workloads.generic.redis_pool import redis_pool
-from tenfold.chaos.selftest.workloads.probes.scenarios import POLL_S
-from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Trial, Violated
 from tenfold.client.cache.connection import RedisReply
 
 CACHE_DATABASE = 15

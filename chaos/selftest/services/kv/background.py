@@ -7,12 +7,13 @@ import asyncio
 from tenfold.chaos.base.situations import Situation
 from tenfold.chaos.nemesis.failover import STEP_TIMEOUT_S
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
-from tenfold.chaos.selftest.workloads.probes.scenarios import (
+from tenfold.chaos.selftest.scenarios.scenario import InBackground, NoOccasion, Scenario, expect
+from tenfold.chaos.selftest.scenarios.steps import (
     SHORT_TIMER_S,
     USE_SMALL_LIMITS,
     eventually,
 )
-from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Probe, Trial, expect
+from tenfold.chaos.selftest.scenarios.trial import Trial
 from tenfold.client.kv.results import Put
 from tenfold.client.kv.watch import Change
 from tenfold.cluster.errors import Compacted
@@ -60,5 +61,5 @@ async def sweep_keys(trial: Trial) -> None:
 
 
 BACKGROUND_PROBES = (
-    Probe(SWEPT, sweep_keys, f"{KEYS} keys that expired at once were deleted", background=Situation.KEY_SWEEP),
+    Scenario(SWEPT, sweep_keys, f"{KEYS} keys that expired at once were deleted", InBackground(Situation.KEY_SWEEP)),
 )

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import AsyncGenerator
+from contextlib import suppress
 
 from tenfold.chaos.selftest.bugs.patch import collect_bugs, plant
 from tenfold.client.core.fencing import Fenced
 from tenfold.client.kv import Kv
-from tenfold.client.kv.results import BatchResult
+from tenfold.client.kv.results import BatchResult, KvItem
+from tenfold.client.kv.scan import Scan
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ports import View
 from tenfold.node.engines.kv.machine import _EXPIRY_PREFIX, KvMachine, _expiry_key
@@ -43,6 +46,14 @@ def sweeps_stop_after_one_entry(machine: KvMachine, stamp: Stamp, view: View) ->
     ORIGINAL_PULSE(machine, stamp, view)
     for expiry_key, _ in list(view.scan(_EXPIRY_PREFIX, _expiry_key(stamp.time_ms + 1))):
         view.delete(expiry_key)
+
+
+@plant(Scan, "_items", simulated=False)
+async def scans_end_at_errors(scan: Scan) -> AsyncGenerator[KvItem, None]:
+    """A scan takes a page that it cannot fetch for the end of its range."""
+    with suppress(TenfoldError):
+        while chunk := await scan._take(1):
+            yield chunk[0]
 
 
 BUGS = collect_bugs(vars())

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 
-from tenfold.chaos.selftest.journeys.calls import Call
-from tenfold.chaos.selftest.journeys.journey import SHORT_DEADLINE_S, STEP_S, Journey, run_beside
-from tenfold.chaos.selftest.journeys.ledger import WRITE_PAUSE_S, Ledger, Receipts
+from tenfold.chaos.selftest.scenarios.call import Call
+from tenfold.chaos.selftest.scenarios.journey import SHORT_DEADLINE_S, STEP_S, Journey, run_beside
+from tenfold.chaos.selftest.scenarios.ledger import WRITE_PAUSE_S, Ledger, Receipts
+from tenfold.chaos.selftest.scenarios.scenario import is_outage, journeys, long_calls
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
-from tenfold.chaos.selftest.workloads.probes.runner import is_outage
 from tenfold.client.kv.results import Put
 from tenfold.client.kv.scan import Scan
 from tenfold.client.kv.watch import Watch
@@ -136,4 +136,7 @@ async def has_started(watch: Watch) -> bool:
     return True
 
 
-JOURNEYS = (read_catalogue, watch_changes)
+LONG_CALLS = long_calls(
+    "kv", "A watch or a scan continues exactly where it was interrupted.", bug="scans-end-at-errors"
+)
+JOURNEYS = journeys(LONG_CALLS, read_catalogue, watch_changes)

@@ -6,16 +6,16 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from contextlib import suppress
 from functools import partial
 
 from tenfold.chaos.selftest.checkers import register
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
+from tenfold.chaos.selftest.scenarios import steps
+from tenfold.chaos.selftest.scenarios.scenario import NoOccasion, OnFailover, Scenario, Violated, expect
+from tenfold.chaos.selftest.scenarios.steps import ADD_FAILOVERS, ADD_PAUSES, CLOCK_RATIO, TIMING_SLACK_S
+from tenfold.chaos.selftest.scenarios.trial import Trial
 from tenfold.chaos.selftest.services.kv.background import BACKGROUND_PROBES
-from tenfold.chaos.selftest.workloads.probes import scenarios
-from tenfold.chaos.selftest.workloads.probes.scenarios import ADD_FAILOVERS, ADD_PAUSES, CLOCK_RATIO, TIMING_SLACK_S
-from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Probe, Trial, Violated, expect
 from tenfold.client.kv import Consistency
 from tenfold.client.kv.results import Compare, Condition, Put
 from tenfold.client.kv.watch import Watch, WatchEvent
@@ -83,9 +83,9 @@ async def write_to_doomed_leader(trial: Trial) -> None:
     deleted = trial.new_name()
     await kv.put(deleted, "deleted")
     await kv.delete(deleted)
-    keys = await scenarios.write_through_failover(trial, [lambda key: kv.put(key, key)])
+    keys = await steps.write_through_failover(trial, [lambda key: kv.put(key, key)])
     values = await kv.get_many(keys)
-    scenarios.require_all(keys, {value.value.decode() for value in values if value is not None})
+    steps.require_all(keys, {value.value.decode() for value in values if value is not None})
     expect(await kv.get(deleted), None, f"after a failover, the deleted key {deleted}")
 
 
@@ -97,7 +97,7 @@ async def read_from_deposed_leader(consistency: Consistency, trial: Trial) -> No
         entry = await kv.get(key, consistency=consistency)
         return None if entry is None else entry.value
 
-    await scenarios.check_deposed_read(trial, partial(kv.put, key), read)
+    await steps.check_deposed_read(trial, partial(kv.put, key), read)
 
 
 async def read_from_outdated_replica(trial: Trial) -> None:
@@ -107,9 +107,9 @@ async def read_from_outdated_replica(trial: Trial) -> None:
     await kv.put(key, "old")
     await trial.fail_over()
     await kv.put(key, "new")
-    overwritten_at = time.monotonic()
-    await asyncio.sleep(scenarios.SHORT_TIMER_S / 2)
-    outdated_s = time.monotonic() - overwritten_at
+    overwritten_at = trial.now_s()
+    await asyncio.sleep(steps.SHORT_TIMER_S / 2)
+    outdated_s = trial.now_s() - overwritten_at
     entry = await trial.ask_deposed_leader(lambda: kv.get(key, consistency="stale"))
     if entry is None or entry.value != b"old" or not trial.is_deposed_leader_cut_off:
         raise NoOccasion("the replica did not answer while it was cut off")
@@ -137,7 +137,7 @@ async def write_pairs(trial: Trial) -> None:
         is_absent = Compare(f"{prefix}a/{name}", Condition.VERSION_EQUAL, 0)
         await kv.transaction([is_absent], pair(name))
 
-    await scenarios.write_through_failover(trial, [write_in_transaction, lambda name: kv.batch(pair(name))])
+    await steps.write_through_failover(trial, [write_in_transaction, lambda name: kv.batch(pair(name))])
     first_halves = {item.value async for item in trial.scan(f"{prefix}a/")}
     second_halves = {item.value async for item in trial.scan(f"{prefix}b/")}
     expect(len(first_halves ^ second_halves), 0, f"the number of half-written pairs under {prefix}")
@@ -155,7 +155,7 @@ async def expire_keys(trial: Trial) -> None:
     async def has_expired(key: str) -> bool:
         return await kv.get(key) is None
 
-    await scenarios.check_timers(trial, "TTL", start, has_expired)
+    await steps.check_timers(trial, "TTL", start, has_expired)
 
 
 async def watch_through_failover(trial: Trial) -> None:
@@ -189,7 +189,7 @@ async def _compare_watches(trial: Trial) -> None:
 
         collector = asyncio.create_task(collect())
         try:
-            await scenarios.eventually(has_caught_up, f"the watch of {key} reported no further change")
+            await steps.eventually(has_caught_up, f"the watch of {key} reported no further change")
         finally:
             collector.cancel()
             with suppress(asyncio.CancelledError):
@@ -202,9 +202,9 @@ async def _compare_watches(trial: Trial) -> None:
         await kv.put(key, "2")
         await trial.fail_over()
         await kv.delete(key)
-        await kv.put(key, "3", ttl=scenarios.POLL_S)
+        await kv.put(key, "3", ttl=steps.POLL_S)
         try:
-            await scenarios.eventually(has_expired, "the watched key did not expire")
+            await steps.eventually(has_expired, "the watched key did not expire")
         except Violated as problem:  # That breaks another guarantee.
             raise NoOccasion(str(problem)) from None
         expected = ["put 2", "delete", "put 3", "expire"]
@@ -214,29 +214,33 @@ async def _compare_watches(trial: Trial) -> None:
 
 
 PROBES = (
-    Probe(
+    Scenario(
         DURABLE,
         write_to_doomed_leader,
         "the writes to a failing leader were kept",
-        needs_crash=True,
-        may_ask_deposed=True,
+        OnFailover(needs_crash=True, may_ask_deposed=True),
     ),
-    Probe(
+    Scenario(
         LINEARIZABLE,
         partial(read_from_deposed_leader, "linearizable"),
         "a deposed leader refused a read",
-        asks_deposed=True,
+        OnFailover(asks_deposed=True),
     ),
-    Probe(
+    Scenario(
         LEASE_READS,
         partial(read_from_deposed_leader, "lease"),
         "a deposed leader refused a lease read",
-        asks_deposed=True,
+        OnFailover(asks_deposed=True),
     ),
-    Probe(STALE_AGE, read_from_outdated_replica, "a replica that was cut off reported its age", asks_deposed=True),
-    Probe(APPLIED_ONCE, retry_increment, "an increment whose reply was lost counted once"),
-    Probe(ATOMIC, write_pairs, "no pair of keys was half written"),
-    Probe(EXPIRES, expire_keys, "keys expired, and none early"),
-    Probe(WATCHED, watch_through_failover, "an open and a resumed watch saw each change once"),
+    Scenario(
+        STALE_AGE,
+        read_from_outdated_replica,
+        "a replica that was cut off reported its age",
+        OnFailover(asks_deposed=True),
+    ),
+    Scenario(APPLIED_ONCE, retry_increment, "an increment whose reply was lost counted once"),
+    Scenario(ATOMIC, write_pairs, "no pair of keys was half written"),
+    Scenario(EXPIRES, expire_keys, "keys expired, and none early"),
+    Scenario(WATCHED, watch_through_failover, "an open and a resumed watch saw each change once"),
     *BACKGROUND_PROBES,
 )

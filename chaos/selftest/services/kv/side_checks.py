@@ -19,9 +19,9 @@ from typing import NamedTuple
 
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.history import Operation
+from tenfold.chaos.selftest.scenarios.steps import CLOCK_RATIO, TIMING_SLACK_S
 from tenfold.chaos.selftest.services.kv.probes import APPLIED_ONCE, ATOMIC, DURABLE, EXPIRES
 from tenfold.chaos.selftest.workloads.generic.register import RegisterWorkload, keys_in_shard
-from tenfold.chaos.selftest.workloads.probes.scenarios import CLOCK_RATIO, TIMING_SLACK_S
 from tenfold.client.kv import Consistency, Kv
 from tenfold.client.kv.results import Delete, Get, Put
 from tenfold.cluster.errors import TenfoldError

@@ -14,7 +14,9 @@ from tenfold.chaos.base.convergence import RecoveryError
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.checkers.register import REGISTER_GUARANTEES, check_registers
 from tenfold.chaos.selftest.history import PROBE, EventFields, Operation
-from tenfold.chaos.selftest.services.kv.probes import DURABLE, PROBES, WATCHED
+from tenfold.chaos.selftest.scenarios.scenario import Violated
+from tenfold.chaos.selftest.scenarios.steps import eventually
+from tenfold.chaos.selftest.services.kv.probes import DURABLE, WATCHED
 from tenfold.chaos.selftest.services.kv.side_checks import SideChecks
 from tenfold.chaos.selftest.services.kv.stalled_watch import STALLED_WATCH
 from tenfold.chaos.selftest.services.kv.watcher import Watcher
@@ -27,8 +29,6 @@ from tenfold.chaos.selftest.workloads.generic.register import (
     Store,
     keys_in_shard,
 )
-from tenfold.chaos.selftest.workloads.probes.scenarios import eventually
-from tenfold.chaos.selftest.workloads.probes.trial import Violated
 from tenfold.client.kv.results import Delete
 from tenfold.cluster.errors import TenfoldError
 
@@ -134,6 +134,5 @@ WORKLOAD = WorkloadSpec(
     KvWorkload,
     check_registers,
     guarantees=REGISTER_GUARANTEES,
-    probes=PROBES,
     final_checks=[STALLED_WATCH],
 )

@@ -22,6 +22,7 @@ from functools import partial
 
 from tenfold.chaos.selftest.bugs import patch
 from tenfold.chaos.selftest.bugs.patch import Patch, collect_bugs
+from tenfold.client.lock.acquire import _Acquisition
 from tenfold.client.lock.calls import LockCalls
 from tenfold.client.lock.lease import Lease, ShardLease
 from tenfold.cluster.errors import Code, TenfoldError
@@ -44,6 +45,7 @@ from tenfold.proto.gen.entry_pb2 import Fence
 from tenfold.proto.gen.lock_pb2 import LockAnswer, LockRelease, LockRenew, LockResult
 
 # The real implementations, which most bugs wrap.
+ORIGINAL_RETRY_DEADLINE = _Acquisition._retry_deadline
 ORIGINAL_CLOCK_START = ShardClock.start
 ORIGINAL_READ_PAIRS = snapshot.read_pairs
 ORIGINAL_FENCES_LOAD = Fences.load
@@ -298,6 +300,12 @@ def waiters_cannot_withdraw(machine: LockMachine, request: LockRelease, stamp: S
     if (request.lease, request.attempt) in machine.waiters and not request.reason:
         return LockResult()
     return ORIGINAL_RELEASE(machine, request, stamp, view)
+
+
+@plant(_Acquisition, "_retry_deadline", simulated=False, workload="lock")
+def waiters_give_up(acquisition: _Acquisition, error: TenfoldError) -> float:
+    """A wait for a lock ends as soon as one of its requests has failed."""
+    return min(ORIGINAL_RETRY_DEADLINE(acquisition, error), acquisition._started_at)
 
 
 BUGS = collect_bugs(vars())

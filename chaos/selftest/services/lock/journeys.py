@@ -7,10 +7,11 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
 
-from tenfold.chaos.selftest.journeys.calls import Call, WrongResult
-from tenfold.chaos.selftest.journeys.journey import SHORT_DEADLINE_S, STEP_S, Journey, run_beside
+from tenfold.chaos.selftest.scenarios.call import Call
+from tenfold.chaos.selftest.scenarios.journey import SHORT_DEADLINE_S, STEP_S, Journey, run_beside
+from tenfold.chaos.selftest.scenarios.scenario import Violated, journeys, long_calls
+from tenfold.chaos.selftest.scenarios.steps import CLOCK_RATIO
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
-from tenfold.chaos.selftest.workloads.probes.scenarios import CLOCK_RATIO
 from tenfold.client.lock.held import Held
 from tenfold.cluster.errors import LeaseLost, StaleToken, TenfoldError
 
@@ -41,18 +42,18 @@ class _Section:
         self._entered_ns = 0
 
     def enter(self, call: Call[object], held: Held) -> None:
-        """Raises WrongResult if the previous holder still relies on the lock, or had no lower token."""
+        """Raises Violated if the previous holder still relies on the lock, or had no lower token."""
         last = self._last
-        if self._journey.course.has_clock_faults or not _is_relied_on(held):
+        if self._journey.stage.has_clock_faults or not _is_relied_on(held):
             return
         if last is not None:
             name = held.names[0]
             token, last_token = held.tokens[name], last.tokens[name]
             if _is_relied_on(last):
                 problem = f"got the lock with token {token} instead of waiting, while token {last_token} still held it"
-                raise WrongResult(call, problem, self._entered_ns)
+                raise call.violated(problem, self._entered_ns)
             if token <= last_token:
-                raise WrongResult(call, f"got token {token} instead of one above {last_token}", self._entered_ns)
+                raise call.violated(f"got token {token} instead of one above {last_token}", self._entered_ns)
         self._last = held
         self._entered_ns = self._journey.now_ns()
         self._journey.confirm(call)
@@ -70,7 +71,7 @@ async def _work_under(journey: Journey, call: Call[object], held: Held, was_noti
         if _is_relied_on(held) or (held.lost and was_notified()):
             return
         await asyncio.sleep(STEP_S)
-    raise WrongResult(call, "let its block continue after the lease had run out, without reporting the loss", since_ns)
+    raise call.violated("let its block continue after the lease had run out, without reporting the loss", since_ns)
 
 
 def _is_too_slow(error: TenfoldError) -> bool:
@@ -185,12 +186,12 @@ async def _watch_lease(journey: Journey, call: Call[object], held: Held) -> None
                 overdue_answers = answers + 1
         if overdue_answers > OVERDUE_ANSWERS_MAX and held.remaining_s < RENEWAL_DUE_S:
             problem = f"stopped renewing its lease, although its shard answered {overdue_answers} writes in a row"
-            raise WrongResult(call, problem, since_ns)
+            raise call.violated(problem, since_ns)
         await asyncio.sleep(0 if journey.is_over else STEP_S)
     early_s = (promised_until_ns - journey.now_ns()) / 1e9
-    if (is_refused or held.lost) and early_s > SLACK_S and not journey.course.has_clock_faults:
+    if (is_refused or held.lost) and early_s > SLACK_S and not journey.stage.has_clock_faults:
         reason = held.lost_reason or "its token was refused"
-        raise WrongResult(call, f"lost its lock {early_s:.1f} s before the end of its lease: {reason}", since_ns)
+        raise call.violated(f"lost its lock {early_s:.1f} s before the end of its lease: {reason}", since_ns)
     journey.confirm(call)
 
 
@@ -214,15 +215,15 @@ async def observe_leaders(journey: Journey) -> None:
                     problem = (
                         f"gave the leader with token {leader.token}, although token {last_token} had been replaced"
                     )
-                    raise WrongResult(call, problem, since_ns)
+                    raise call.violated(problem, since_ns)
                 last_token, since_ns = leader.token, journey.now_ns()
                 journey.confirm(call)
         raise journey.ended_early(call)
 
-    async def find_unreported(held: Held) -> WrongResult | None:
+    async def find_unreported(held: Held) -> Violated | None:
         if last_token >= held.token or held.lost:
             return None
-        return WrongResult(call, f"never gave the leader with token {held.token}, but stayed at {last_token}", since_ns)
+        return call.violated(f"never gave the leader with token {held.token}, but stayed at {last_token}", since_ns)
 
     async def change_leaders() -> None:
         for _ in journey.rounds():
@@ -249,8 +250,8 @@ async def wait_and_inspect(journey: Journey) -> None:
         starts_ns.append(journey.now_ns())
         # A job can start late within its period, so only the number of runs is certain.
         runs_max = 1 + int((starts_ns[-1] - starts_ns[0]) / 1e9 / (CLOCK_RATIO * PERIOD_S))
-        if len(starts_ns) - 1 > runs_max and not journey.course.has_clock_faults:
-            raise WrongResult(periodic, f"ran {len(starts_ns) - 1} times instead of at most {runs_max}", starts_ns[-2])
+        if len(starts_ns) - 1 > runs_max and not journey.stage.has_clock_faults:
+            raise periodic.violated(f"ran {len(starts_ns) - 1} times instead of at most {runs_max}", starts_ns[-2])
         journey.confirm(periodic)
 
     periodic = Call(locks.run_once_every, journey.prefix, PERIOD_S, job, deadline_s=SHORT_DEADLINE_S)
@@ -270,7 +271,7 @@ async def wait_and_inspect(journey: Journey) -> None:
                     if not _is_too_slow(error):
                         raise
                 else:
-                    raise WrongResult(call, TAKEN_TWICE, starts_ns[0])
+                    raise call.violated(TAKEN_TWICE, starts_ns[0])
 
     async def wait_from_disruptions() -> None:
         """A wait that begins in an outage must outlast it too. The next disruption cancels it."""
@@ -279,7 +280,7 @@ async def wait_and_inspect(journey: Journey) -> None:
         async def wait() -> None:
             with journey.attempting(call, WAIT_S):
                 await call()
-                raise WrongResult(call, TAKEN_TWICE, starts_ns[0])
+                raise call.violated(TAKEN_TWICE, starts_ns[0])
 
         while not journey.is_over:
             await run_beside(journey.until_disruption(), wait())
@@ -293,4 +294,7 @@ async def wait_and_inspect(journey: Journey) -> None:
     held.release_in_background()
 
 
-JOURNEYS = (take_turns, hold_throughout, observe_leaders, wait_and_inspect)
+LONG_CALLS = long_calls(
+    "lock", "A waiter outlasts an outage, and a holder keeps renewing or learns of its loss.", bug="waiters-give-up"
+)
+JOURNEYS = journeys(LONG_CALLS, take_turns, hold_throughout, observe_leaders, wait_and_inspect)

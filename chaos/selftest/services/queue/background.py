@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-import time
-
 from tenfold.chaos.base.situations import Situation
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
-from tenfold.chaos.selftest.workloads.probes.scenarios import (
+from tenfold.chaos.selftest.scenarios.scenario import InBackground, NoOccasion, Scenario, expect
+from tenfold.chaos.selftest.scenarios.steps import (
     CLOCK_RATIO,
     SHORT_TIMER_S,
     USE_SMALL_LIMITS,
     eventually,
     observe_timer,
 )
-from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Probe, Trial, expect
+from tenfold.chaos.selftest.scenarios.trial import Trial
 from tenfold.cluster.errors import Code, TenfoldError
 
 RETENTION = Guarantee(
@@ -36,13 +35,13 @@ async def expire_message(trial: Trial) -> None:
         return not (await queues.state(queue)).ready
 
     await queues.create(queue, retention=SHORT_TIMER_S, max_length=1)
-    sent_at = time.monotonic()
+    sent_at = trial.now_s()
     await queues.send(queue, "old")
     await observe_timer(trial, f"the retention of {SHORT_TIMER_S:g} s in {queue}", SHORT_TIMER_S, sent_at, is_empty)
 
     async def accepts_another() -> bool:
         nonlocal sent_at
-        sent_at = time.monotonic()
+        sent_at = trial.now_s()
         try:
             await queues.send(queue, "new")
         except TenfoldError as error:
@@ -53,7 +52,7 @@ async def expire_message(trial: Trial) -> None:
 
     await eventually(accepts_another, f"an expired message still filled {queue}")
     bodies = [message.body for message in await queues.receive(queue, count=2)]
-    may_have_expired = time.monotonic() - sent_at >= CLOCK_RATIO * SHORT_TIMER_S
+    may_have_expired = trial.now_s() - sent_at >= CLOCK_RATIO * SHORT_TIMER_S
     if not bodies and may_have_expired:
         raise NoOccasion("the newer message had expired too before it was received")
     expect(bodies, [b"new"], f"after its older message had expired, the content of {queue}")
@@ -61,5 +60,7 @@ async def expire_message(trial: Trial) -> None:
 
 
 BACKGROUND_PROBES = (
-    Probe(RETENTION, expire_message, "only the expired message was deleted", background=Situation.QUEUE_RETENTION),
+    Scenario(
+        RETENTION, expire_message, "only the expired message was deleted", InBackground(Situation.QUEUE_RETENTION)
+    ),
 )

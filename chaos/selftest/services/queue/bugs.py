@@ -6,7 +6,13 @@ serialized result. In the table `message`, `receives` counts the deliveries and 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from contextlib import suppress
+
 from tenfold.chaos.selftest.bugs.patch import collect_bugs, plant
+from tenfold.client.queue.in_flight import InFlightMessages
+from tenfold.client.queue.operations import Message
+from tenfold.cluster.errors import TenfoldError
 from tenfold.node.engines.database.database import Database
 from tenfold.node.engines.queue.deduplication import DeduplicationTable
 from tenfold.node.engines.queue.messages import MessageTable
@@ -142,6 +148,23 @@ def queues_keep_ids_in_memory(table: DeduplicationTable, queue: str, key: str, n
     original_id = ORIGINAL_FIND_ORIGINAL(table, queue, key, now_ms) if (queue, key) in seen else None
     seen.add((queue, key))
     return original_id
+
+
+@plant(InFlightMessages, "receive", simulated=False, workload="queue")
+async def consumers_end_in_outages(in_flight: InFlightMessages, count: int, wait_until: float) -> Sequence[Message]:
+    """A consumer takes a receive that has failed for a queue that has become idle."""
+    messages: Sequence[Message] = []
+    with suppress(TenfoldError):
+        while not messages:
+            messages = await in_flight._source.receive(
+                in_flight._queue,
+                count=count,
+                wait=1,
+                visibility=in_flight._visibility_s,
+                deadline_s=in_flight._deadline_s,
+            )
+    in_flight._held |= dict.fromkeys(messages, False)
+    return messages
 
 
 BUGS = collect_bugs(vars())

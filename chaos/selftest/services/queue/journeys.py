@@ -7,9 +7,10 @@ import itertools
 from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 
-from tenfold.chaos.selftest.journeys.calls import Call, WrongResult
-from tenfold.chaos.selftest.journeys.journey import SHORT_DEADLINE_S, STEP_S, Journey, run_beside
-from tenfold.chaos.selftest.journeys.ledger import Ledger, Receipts
+from tenfold.chaos.selftest.scenarios.call import Call
+from tenfold.chaos.selftest.scenarios.journey import SHORT_DEADLINE_S, STEP_S, Journey, run_beside
+from tenfold.chaos.selftest.scenarios.ledger import Ledger, Receipts
+from tenfold.chaos.selftest.scenarios.scenario import Violated, journeys, long_calls
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
 from tenfold.client.queue.operations import Message
 from tenfold.cluster.errors import TenfoldError
@@ -35,10 +36,10 @@ async def _process(journey: Journey, ledger: Ledger, message: Message) -> bool:
 
 
 async def _wait_until_empty(journey: Journey, queue: str, consume: Call[object]) -> None:
-    async def find_remains() -> WrongResult | None:
+    async def find_remains() -> Violated | None:
         state = await journey.answer(Call(journey.steady.queue.state, queue))
         left = state.ready + state.in_flight + state.delayed
-        return WrongResult(consume, f"left {left} processed messages in the queue instead of 0", 0) if left else None
+        return consume.violated(f"left {left} processed messages in the queue instead of 0", 0) if left else None
 
     await journey.eventually(find_remains)
 
@@ -75,7 +76,7 @@ async def run_handlers(journey: Journey) -> None:
     """Run workers on a partitioned queue. Some jobs end in a disruption, and some are released for another attempt."""
     queues = journey.client.queue
     queue = journey.prefix
-    await journey.steady.queue.create(queue, partitions=min(2, journey.course.shards))
+    await journey.steady.queue.create(queue, partitions=min(2, journey.stage.shards))
     ledger = Ledger(journey, "message")
 
     async def work(message: Message) -> None:
@@ -97,7 +98,7 @@ async def run_handlers(journey: Journey) -> None:
             receipts.add(message.body)
             if ids.setdefault(message.body, (message.key, message.id)) != (message.key, message.id):
                 problem = f"gave {message.body!r} as two different messages, although it was sent once"
-                raise WrongResult(call, problem, ledger.writes[message.body].sent_ns)
+                raise call.violated(problem, ledger.writes[message.body].sent_ns)
 
     def send(lane: str, item: bytes) -> Call[Awaitable[object]]:
         return Call(queues.send, queue, item, deadline_s=journey.draw_deadline_s())
@@ -148,12 +149,12 @@ async def work_on_long_job(journey: Journey) -> None:
             if next_number == number + 1
             and _was_served(journey, answers_ns, start_ns - int(PROMPT_GAP_S * 1e9), end_ns)
         ]
-        if len(needless) > NEEDLESS_DELIVERIES_MAX and not journey.course.has_clock_faults:
+        if len(needless) > NEEDLESS_DELIVERIES_MAX and not journey.stage.has_clock_faults:
             problem = (
                 f"did not keep b'long job' hidden: it came again {len(needless)} times "
                 "while its handler was running and its shard was answering"
             )
-            raise WrongResult(call, problem, deliveries[0][0])
+            raise call.violated(problem, deliveries[0][0])
 
     await run_beside(report_progress(), _run_workers(journey, call))
 
@@ -182,7 +183,7 @@ async def wait_for_message(journey: Journey) -> None:
                     receipts.add(message.body)
                     await queues.ack_all([message])
                 elif (elapsed_s := (journey.now_ns() - since_ns) / 1e9) < POLL_S - STEP_S:
-                    raise WrongResult(call, f"gave None after {elapsed_s:.1f} s instead of waiting", since_ns)
+                    raise call.violated(f"gave None after {elapsed_s:.1f} s instead of waiting", since_ns)
             await journey.pause()
 
     async def send_and_compare() -> None:
@@ -200,7 +201,7 @@ async def inspect_backlog(journey: Journey) -> None:
     """Count and list the messages of a partitioned queue that nobody consumes."""
     queues = journey.client.queue
     queue = journey.prefix
-    await journey.steady.queue.create(queue, partitions=min(2, journey.course.shards))
+    await journey.steady.queue.create(queue, partitions=min(2, journey.stage.shards))
     bodies = [b"job %d" % number for number in range(STORED_MESSAGES)]
     for body in bodies:
         await journey.steady.queue.send(queue, body)
@@ -216,4 +217,9 @@ async def inspect_backlog(journey: Journey) -> None:
     )
 
 
-JOURNEYS = (consume_in_order, run_handlers, work_on_long_job, wait_for_message, inspect_backlog)
+LONG_CALLS = long_calls(
+    "queue",
+    "`consume` outlasts an outage, gets every message, and keeps hiding the one in progress.",
+    bug="consumers-end-in-outages",
+)
+JOURNEYS = journeys(LONG_CALLS, consume_in_order, run_handlers, work_on_long_job, wait_for_message, inspect_backlog)

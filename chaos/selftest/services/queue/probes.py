@@ -7,10 +7,11 @@ from functools import partial
 
 from tenfold.chaos.selftest.checkers import delivery
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
+from tenfold.chaos.selftest.scenarios import steps
+from tenfold.chaos.selftest.scenarios.scenario import NoOccasion, OnFailover, Scenario, expect
+from tenfold.chaos.selftest.scenarios.steps import ADD_FAILOVERS, ENDLESS_S
+from tenfold.chaos.selftest.scenarios.trial import Trial
 from tenfold.chaos.selftest.services.queue.background import BACKGROUND_PROBES
-from tenfold.chaos.selftest.workloads.probes import scenarios
-from tenfold.chaos.selftest.workloads.probes.scenarios import ADD_FAILOVERS, ENDLESS_S
-from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Probe, Trial, expect
 from tenfold.client.queue.operations import Message
 
 MAX_RECEIVES = 2
@@ -71,7 +72,7 @@ NOT_CHECKED = ("A message returns at the end of its `backoff`.",)
 
 async def _receive(trial: Trial, queue: str, visibility_s: float = ENDLESS_S) -> Message:
     """Receive the message that a probe needs for its next step. Without one, another guarantee is at stake."""
-    message = await trial.client.queue.receive(queue, visibility=visibility_s, wait=scenarios.SPANNING_TIMER_S)
+    message = await trial.client.queue.receive(queue, visibility=visibility_s, wait=steps.SPANNING_TIMER_S)
     if message is None:
         raise NoOccasion(f"{queue} delivered no message")
     return message
@@ -95,24 +96,24 @@ async def _count(trial: Trial, queue: str) -> int:
 
 async def send_to_doomed_leader(trial: Trial) -> None:
     queue = trial.new_name()
-    accepted = await scenarios.write_through_failover(trial, [partial(trial.client.queue.send, queue)])
+    accepted = await steps.write_through_failover(trial, [partial(trial.client.queue.send, queue)])
     delivered: set[str] = set()
     while not delivered.issuperset(accepted) and (bodies := await _receive_all(trial, queue)):
         if delivered.issuperset(bodies):
             raise NoOccasion(f"{queue} keeps delivering the same messages")
         delivered.update(bodies)
-    scenarios.require_all(accepted, delivered)
+    steps.require_all(accepted, delivered)
 
 
 async def hold_message(trial: Trial) -> None:
     queues = trial.client.queue
     queue = trial.new_name()
     await queues.send(queue, "job")
-    message = await _receive(trial, queue, scenarios.SHORT_TIMER_S)
+    message = await _receive(trial, queue, steps.SHORT_TIMER_S)
     if not await queues.extend(message, ENDLESS_S):  # A slow host has let the first timeout pass.
         message = await _receive(trial, queue)
     await trial.fail_over()
-    await asyncio.sleep(scenarios.SHORT_TIMER_S)  # Without the extension, the message would now be visible.
+    await asyncio.sleep(steps.SHORT_TIMER_S)  # Without the extension, the message would now be visible.
     expect(await _receive_all(trial, queue), [], f"while its message was in flight, a delivery of {queue}")
     expect(await queues.ack(message), True, f"after a failover, the result of a timely acknowledgement in {queue}")
 
@@ -122,14 +123,14 @@ async def abandon_messages(trial: Trial) -> None:
         await trial.client.queue.send(queue, "job")
         await _receive(trial, queue, visibility_s)
 
-    await scenarios.check_timers(trial, "visibility timeout", start, partial(_delivers, trial))
+    await steps.check_timers(trial, "visibility timeout", start, partial(_delivers, trial))
 
 
 async def delay_messages(trial: Trial) -> None:
     async def start(queue: str, delay_s: float) -> None:
         await trial.client.queue.send(queue, "job", delay=delay_s)
 
-    await scenarios.check_timers(trial, "delay", start, partial(_delivers, trial))
+    await steps.check_timers(trial, "delay", start, partial(_delivers, trial))
 
 
 async def repeat_sends(trial: Trial) -> None:
@@ -150,7 +151,7 @@ async def acknowledge_with_results(trial: Trial) -> None:
         return await queues.ack(message, put={f"{tag}{worker}": worker}, send={results: worker})
 
     await queues.send(queue, "job")
-    outdated = await _receive(trial, queue, scenarios.POLL_S)
+    outdated = await _receive(trial, queue, steps.POLL_S)
     current = await _receive(trial, queue)
     expect(await finish(outdated, "late"), False, f"the result of a late acknowledgement in {queue}")
     was_accepted = await trial.lose_reply_in_failover(finish(current, "timely"))
@@ -190,7 +191,7 @@ async def exhaust_deliveries(trial: Trial) -> None:
     await queues.send(queue, "job")
     await deliver_and_release()
     await trial.fail_over()
-    await scenarios.eventually(is_exhausted, f"the message from {queue} was not in {dead_letters}")
+    await steps.eventually(is_exhausted, f"the message from {queue} was not in {dead_letters}")
     expect(deliveries, MAX_RECEIVES, f"across a failover, the number of deliveries of the message in {queue}")
 
 
@@ -203,7 +204,7 @@ async def move_dead_letter(trial: Trial) -> None:
         async def has_arrived() -> bool:
             return await _count(trial, target) > 0
 
-        await scenarios.eventually(has_arrived, f"the message from {source} was not in {target}")
+        await steps.eventually(has_arrived, f"the message from {source} was not in {target}")
         counts = await _count(trial, source), await _count(trial, target)
         expect(counts, (0, 1), f"the number of messages in {source} and {target}")
 
@@ -219,20 +220,19 @@ async def move_dead_letter(trial: Trial) -> None:
 
 
 PROBES = (
-    Probe(
+    Scenario(
         DURABLE,
         send_to_doomed_leader,
         "the messages that a failing leader accepted were delivered",
-        needs_crash=True,
-        may_ask_deposed=True,
+        OnFailover(needs_crash=True, may_ask_deposed=True),
     ),
-    Probe(DEAD_LETTERS, exhaust_deliveries, f"a message became a dead letter after {MAX_RECEIVES} deliveries"),
-    Probe(IN_FLIGHT, hold_message, "a message stayed hidden and was then acknowledged"),
-    Probe(REDELIVERED, abandon_messages, "abandoned messages returned, and none early"),
-    Probe(DELAYED, delay_messages, "delayed messages arrived, and none early"),
-    Probe(SENT_ONCE, repeat_sends, "a retried and a repeated send were stored once"),
-    Probe(RESULT_ONCE, acknowledge_with_results, "only the timely worker's result was written, once"),
-    Probe(PRIORITY, order_by_priority, "waiting messages kept their priorities"),
-    Probe(MOVED_ONCE, move_dead_letter, "a message moved to the dead-letter queue and back"),
+    Scenario(DEAD_LETTERS, exhaust_deliveries, f"a message became a dead letter after {MAX_RECEIVES} deliveries"),
+    Scenario(IN_FLIGHT, hold_message, "a message stayed hidden and was then acknowledged"),
+    Scenario(REDELIVERED, abandon_messages, "abandoned messages returned, and none early"),
+    Scenario(DELAYED, delay_messages, "delayed messages arrived, and none early"),
+    Scenario(SENT_ONCE, repeat_sends, "a retried and a repeated send were stored once"),
+    Scenario(RESULT_ONCE, acknowledge_with_results, "only the timely worker's result was written, once"),
+    Scenario(PRIORITY, order_by_priority, "waiting messages kept their priorities"),
+    Scenario(MOVED_ONCE, move_dead_letter, "a message moved to the dead-letter queue and back"),
     *BACKGROUND_PROBES,
 )

@@ -13,7 +13,7 @@ from functools import partial
 
 from tenfold.chaos.selftest.checkers import delivery
 from tenfold.chaos.selftest.checkers.delivery import DELIVERIES_MAX, check_delivery
-from tenfold.chaos.selftest.services.queue.probes import NOT_CHECKED, PROBES
+from tenfold.chaos.selftest.services.queue.probes import NOT_CHECKED
 from tenfold.chaos.selftest.workloads.generic.delivery import DeliveryWorkload, LaneGuarantees
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadSpec
 from tenfold.client.client import Client
@@ -107,6 +107,5 @@ WORKLOAD = WorkloadSpec(
     partial(DeliveryWorkload, create_channel=QueueChannel),
     check_delivery,
     guarantees=GUARANTEES,
-    probes=PROBES,
     not_checked=NOT_CHECKED,
 )

@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from functools import partial
 from random import Random
 
 from tenfold.chaos.base.situations import Situation
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
-from tenfold.chaos.selftest.workloads.probes.scenarios import (
+from tenfold.chaos.selftest.scenarios.scenario import InBackground, Scenario, Violated
+from tenfold.chaos.selftest.scenarios.steps import (
     ENDLESS_S,
     SHORT_TIMER_S,
     USE_SMALL_LIMITS,
     eventually,
     observe_timer,
 )
-from tenfold.chaos.selftest.workloads.probes.trial import Probe, Trial, Violated
+from tenfold.chaos.selftest.scenarios.trial import Trial
 
 stream_guarantee = partial(Guarantee, service="stream", advice=USE_SMALL_LIMITS, is_in_all=False)
 
@@ -70,7 +70,7 @@ async def exceed_retention(trial: Trial) -> None:
     values = [Random(number).randbytes(RECORD_BYTES) for number in range(RECORDS)]
     records = [(await _produce(trial, by_size, value), value) for value in values]
     await stream.create(by_age, retention=SHORT_TIMER_S)
-    produced_at = time.monotonic()
+    produced_at = trial.now_s()
     await _produce(trial, by_age, b"old")
     has_aged = partial(_has_only, trial, by_age, {await _produce(trial, by_age, b"newest"): b"newest"})
     await observe_timer(
@@ -95,11 +95,13 @@ async def supersede_records(trial: Trial) -> None:
 
 
 BACKGROUND_PROBES = (
-    Probe(
+    Scenario(
         RETENTION,
         exceed_retention,
         "only records beyond the age or the size were deleted",
-        background=Situation.STREAM_RETENTION,
+        InBackground(Situation.STREAM_RETENTION),
     ),
-    Probe(COMPACTED, supersede_records, "only superseded records were deleted", background=Situation.STREAM_COMPACTION),
+    Scenario(
+        COMPACTED, supersede_records, "only superseded records were deleted", InBackground(Situation.STREAM_COMPACTION)
+    ),
 )

@@ -14,7 +14,9 @@ from typing import Any, TypeVar
 from google.protobuf.message import Message
 
 from tenfold.chaos.selftest.bugs.patch import collect_bugs, plant
+from tenfold.client.core.long_poll import poll_leader
 from tenfold.client.stream import Stream
+from tenfold.client.stream.reader import ReadMethods
 from tenfold.cluster.formats.record_batches import HEADER, Record, read_header
 from tenfold.cluster.ports import View
 from tenfold.node.engines.database.base import CallContext
@@ -24,10 +26,18 @@ from tenfold.node.engines.stream.machine import StreamMachine
 from tenfold.node.engines.stream.store import Store
 from tenfold.node.replication.state_machine.interface import Stamp
 from tenfold.proto.gen.stream_group_pb2 import GroupOp, GroupPart, GroupResult
-from tenfold.proto.gen.stream_pb2 import StreamOp, StreamOpResult, StreamPartition, StreamSettings
+from tenfold.proto.gen.stream_pb2 import (
+    StreamAnswer,
+    StreamOp,
+    StreamOpResult,
+    StreamPartition,
+    StreamQuery,
+    StreamSettings,
+)
 
 M = TypeVar("M", bound=Message)
 
+ORIGINAL_QUERY_PARTITION = ReadMethods.query_partition
 ORIGINAL_READ = Stream.read
 ORIGINAL_APPLY_OP = StreamMachine._apply_op
 ORIGINAL_RETENTION_LIMITS = partitions.retention_limits
@@ -130,6 +140,22 @@ def retention_halves_its_limits(row: StreamPartition) -> partitions.RetentionLim
 def compaction_drops_tombstones(settings: StreamSettings) -> CompactionConfig:
     """A tombstone is deleted at once, so a consumer that is behind keeps the deleted key."""
     return ORIGINAL_COMPACTION_CONFIG(settings)._replace(tombstone_ms=0)
+
+
+@plant(ReadMethods, "query_partition", simulated=False, workload="stream")
+async def failed_polls_skip_records(stream: ReadMethods, query: StreamQuery, wait_s: float = 0.0) -> StreamAnswer:
+    """A reader whose long poll has failed continues at the end of the partition."""
+    has_failed = False
+    if wait_s > 0:
+        query.wait_ms = max(1, int(wait_s * 1000))
+        shard = stream.shard_of(query.topic, query.partition)
+        has_failed = await poll_leader(stream._context, shard, "stream", query.SerializeToString(), wait_s) is None
+        query.wait_ms = 0
+    answer = await ORIGINAL_QUERY_PARTITION(stream, query)
+    if has_failed:
+        answer.data = b""
+        answer.next = answer.end
+    return answer
 
 
 BUGS = collect_bugs(vars())

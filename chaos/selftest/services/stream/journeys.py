@@ -7,9 +7,10 @@ from collections.abc import Awaitable
 from functools import partial
 from typing import Any
 
-from tenfold.chaos.selftest.journeys.calls import Call, WrongResult
-from tenfold.chaos.selftest.journeys.journey import SHORT_DEADLINE_S, STEP_S, Journey, run_beside
-from tenfold.chaos.selftest.journeys.ledger import Ledger, Receipts
+from tenfold.chaos.selftest.scenarios.call import Call
+from tenfold.chaos.selftest.scenarios.journey import SHORT_DEADLINE_S, STEP_S, Journey, run_beside
+from tenfold.chaos.selftest.scenarios.ledger import Ledger, Receipts
+from tenfold.chaos.selftest.scenarios.scenario import Violated, journeys, long_calls
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
 from tenfold.client.client import Client
 from tenfold.client.stream.windows import count, tumbling
@@ -132,15 +133,15 @@ async def aggregate_records(journey: Journey) -> None:
             await call.within(SHORT_DEADLINE_S)().run()
         raise journey.ended_early(call)
 
-    async def find_miscount(call: Call[Any]) -> WrongResult | None:
+    async def find_miscount(call: Call[Any]) -> Violated | None:
         with journey.attempting(call):
             counted = sum([window.value async for window in call().results()])
             stored = await stream.resolve_offset(topic, 0, "latest")
             if counted < stored:
-                return WrongResult(call, f"counted {counted} instead of {stored}", 0)
+                return call.violated(f"counted {counted} instead of {stored}", 0)
             journey.expect(call, counted, stored, 0, "counted")
             return None
-        return WrongResult(call, "has no readable results, although the cluster has healed", 0)
+        return call.violated("has no readable results, although the cluster has healed", 0)
 
     async def write_and_compare() -> None:
         await ledger.keep_writing(["a"], partial(_produce, journey.steady, topic))
@@ -189,4 +190,9 @@ def _use_short_pages(client: Client) -> None:
     stream.query_partition = query_one_batch
 
 
-JOURNEYS = (follow_topic, produce_without_waiting, aggregate_records, read_archive)
+LONG_CALLS = long_calls(
+    "stream",
+    "`follow`, `consume` and the aggregations outlast an outage, and skip no record.",
+    bug="failed-polls-skip-records",
+)
+JOURNEYS = journeys(LONG_CALLS, follow_topic, produce_without_waiting, aggregate_records, read_archive)

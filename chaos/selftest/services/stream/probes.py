@@ -9,10 +9,11 @@ from functools import partial
 
 from tenfold.chaos.selftest.checkers import delivery
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
+from tenfold.chaos.selftest.scenarios import steps
+from tenfold.chaos.selftest.scenarios.scenario import NoOccasion, OnFailover, Scenario, Violated, expect
+from tenfold.chaos.selftest.scenarios.steps import ADD_FAILOVERS
+from tenfold.chaos.selftest.scenarios.trial import Trial
 from tenfold.chaos.selftest.services.stream.background import BACKGROUND_PROBES
-from tenfold.chaos.selftest.workloads.probes import scenarios
-from tenfold.chaos.selftest.workloads.probes.scenarios import ADD_FAILOVERS
-from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Probe, Trial, Violated, expect
 from tenfold.client.stream.topics import GroupStoreClient
 from tenfold.client.stream.windows import count, tumbling
 from tenfold.cluster.errors import Code, TenfoldError
@@ -94,8 +95,8 @@ async def _read_all(trial: Trial, topic: str) -> list[str]:
 async def produce_to_doomed_leader(trial: Trial) -> None:
     topic = await _new_topic(trial)
     produce = partial(trial.calls.call, "stream.produce", trial.client.stream.produce, topic)
-    accepted = await scenarios.write_through_failover(trial, [produce])
-    scenarios.require_all(accepted, set(await _read_all(trial, topic)))
+    accepted = await steps.write_through_failover(trial, [produce])
+    steps.require_all(accepted, set(await _read_all(trial, topic)))
 
 
 async def retry_batch(trial: Trial) -> None:
@@ -179,17 +180,16 @@ async def continue_windows(trial: Trial) -> None:
 
 
 PROBES = (
-    Probe(
+    Scenario(
         DURABLE,
         produce_to_doomed_leader,
         "the records that a failing leader accepted were kept",
-        needs_crash=True,
-        may_ask_deposed=True,
+        OnFailover(needs_crash=True, may_ask_deposed=True),
     ),
-    Probe(PRODUCED_ONCE, retry_batch, "a batch whose reply was lost was stored once and in order"),
-    Probe(CONDITIONAL, append_twice, "appends that expected an old offset were refused"),
-    Probe(OFFSETS, resume_group, "a new member continued at the committed offset"),
-    Probe(AT_LEAST_ONCE, leave_record_unfinished, "an unfinished record was delivered again"),
-    Probe(WINDOWS, continue_windows, "a second worker completed the windows with the exact count"),
+    Scenario(PRODUCED_ONCE, retry_batch, "a batch whose reply was lost was stored once and in order"),
+    Scenario(CONDITIONAL, append_twice, "appends that expected an old offset were refused"),
+    Scenario(OFFSETS, resume_group, "a new member continued at the committed offset"),
+    Scenario(AT_LEAST_ONCE, leave_record_unfinished, "an unfinished record was delivered again"),
+    Scenario(WINDOWS, continue_windows, "a second worker completed the windows with the exact count"),
     *BACKGROUND_PROBES,
 )

@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from tenfold.chaos.selftest.checkers import delivery
 from tenfold.chaos.selftest.checkers.delivery import check_delivery
-from tenfold.chaos.selftest.services.stream.probes import NOT_CHECKED, PROBES
+from tenfold.chaos.selftest.services.stream.probes import NOT_CHECKED
 from tenfold.chaos.selftest.workloads.generic.clients import ImpossibleReply, combined_error, raise_unexpected_error
 from tenfold.chaos.selftest.workloads.generic.delivery import DeliveryOptions, DeliveryWorkload, LaneGuarantees
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadSpec
@@ -226,6 +226,5 @@ WORKLOAD = WorkloadSpec(
     ),
     check_delivery,
     guarantees=GUARANTEES,
-    probes=PROBES,
     not_checked=NOT_CHECKED,
 )

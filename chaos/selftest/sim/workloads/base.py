@@ -20,6 +20,8 @@ from tenfold.chaos.selftest.bugs.patch import Patch
 from tenfold.chaos.selftest.checkers.guarantees import Assessment
 from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.history import PROBE, Event, History, Recorder, make_header, parse_history
+from tenfold.chaos.selftest.scenarios.findings import add_scenario_findings
+from tenfold.chaos.selftest.service import scenarios_of
 from tenfold.chaos.selftest.sim.cluster import NodeSidecar, SimCluster
 from tenfold.chaos.selftest.sim.faults.profiles import FaultProfile, LimitRanges
 from tenfold.chaos.selftest.sim.faults.toolkit import Fault, FaultToolkit
@@ -31,7 +33,6 @@ from tenfold.chaos.selftest.sim.search.pace import Pace
 from tenfold.chaos.selftest.verdict import check_workload
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload
 from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, WorkloadContext, WorkloadSpec
-from tenfold.chaos.selftest.workloads.probes.findings import add_probe_findings
 from tenfold.chaos.selftest.workloads.registry import load_modules
 from tenfold.node.engines.database import leader
 from tenfold.node.engines.two_phase_commit import participant
@@ -224,10 +225,10 @@ class SimulatedWorkload:
     def assess_guarantees(self) -> Sequence[Assessment]:
         """Return the workload's rows for the table of guarantees."""
         history = self.history()
-        probes = self.adapter.probes
+        probes = [probe for probe in scenarios_of([self.name]) if not probe.is_journey]
         history.probes += [Event(0, 0, PROBE, "info", probe.name, note=NO_PROBES) for probe in probes]
         check = check_workload(self.name, self.adapter, history, Path(f"seed-{self._seed}"))
-        return add_probe_findings(check, history, probes).guarantees
+        return add_scenario_findings(check, history, probes).guarantees
 
     def _run_checker(self) -> CheckResult:
         # A checker takes the path of the history's file. This history is in memory, so the path is only a label.

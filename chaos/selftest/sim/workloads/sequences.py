@@ -16,10 +16,10 @@ from types import SimpleNamespace
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.bugs.patch import Patch
 from tenfold.chaos.selftest.checkers.result import verdict_for
-from tenfold.chaos.selftest.sequences.catalog import services_of
 from tenfold.chaos.selftest.sequences.findings import Findings, check_sequences
 from tenfold.chaos.selftest.sequences.runner import Access, Plan, SequenceRunner
 from tenfold.chaos.selftest.sequences.sequence import CALL_DEADLINE_S
+from tenfold.chaos.selftest.service import services_of, transparency_of
 from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.faults.profiles import MIXED
 from tenfold.chaos.selftest.sim.oracles.failures import Failure, FailureKind
@@ -104,7 +104,7 @@ class SimulatedSequences(SimulatedWorkload):
         await self._twin.close()
 
     def findings(self) -> Findings:
-        return check_sequences(self.history(), self._services)
+        return check_sequences(self.history(), transparency_of(self._services))
 
     def violations(self) -> list[Failure]:
         return self._twin.oracles.violations

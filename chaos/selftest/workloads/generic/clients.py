@@ -162,6 +162,11 @@ class BaseWorkload:
         """Read the final state, and record these operations as `final`."""
         raise NotImplementedError
 
+    async def read_back_unhealed(self) -> None:
+        """Make the final reads that a cluster allows which did not recover, if the checker can trust them."""
+        if self.reads_back_unhealed:
+            await self.read_back()
+
     async def close(self) -> None:
         """Release all resources, however the run ended."""
 

@@ -20,7 +20,6 @@ from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.history import History, Operation, Recorder
 from tenfold.chaos.selftest.workloads.generic.canary_line import CanaryLine
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, TaskStarter
-from tenfold.chaos.selftest.workloads.probes.trial import Probe
 from tenfold.client.client import Client
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology
@@ -119,8 +118,6 @@ class WorkloadSpec(NamedTuple):
     needs_postgres: bool = False
     not_checked: Sequence[str] = ()
     """The service's other promises that a fault could break, one sentence each. The manual lists them."""
-    probes: Sequence[Probe] = ()
-    """The scenarios that run around staged failovers on real processes. The workloads of a service share them."""
     missed_short_deadline: Callable[[Operation], bool] = lambda operation: False
     """Whether an operation failed only by a deadline of the workload's own, which only `--strict-timing` enforces."""
     canary: Callable[[WorkloadContext], CanaryLine] | None = None

@@ -6,10 +6,10 @@ import pytest
 
 from tenfold import LocalCluster
 from tenfold.chaos.selftest.sequences import python_source
-from tenfold.chaos.selftest.sequences.catalog import load_tables
 from tenfold.chaos.selftest.sequences.dice import Conditions, Dice
 from tenfold.chaos.selftest.sequences.replies import to_json
 from tenfold.chaos.selftest.sequences.table import Role, Side, reply_of
+from tenfold.chaos.selftest.service import load_tables
 from tenfold.client.clusters import create_client
 
 pytestmark = pytest.mark.long

@@ -10,6 +10,7 @@ from tenfold.chaos.selftest.sequences.findings import check_sequences
 from tenfold.chaos.selftest.sequences.replies import UNLESS_FORGOTTEN, WRONG, find_difference, refusal_or_raise, to_json
 from tenfold.chaos.selftest.sequences.steps import CONTENTS, RETRY, Comparison, Program, Step
 from tenfold.chaos.selftest.sequences.story import FailedSequence, NodeFault, RecordedStep
+from tenfold.chaos.selftest.service import transparency_of
 from tenfold.chaos.selftest.verdict import check_history, requirable_names, unmet_requirements
 from tenfold.cluster.errors import Code, TenfoldError
 
@@ -40,7 +41,7 @@ def history_of(*steps, **options):
     ],
 )
 def test_the_guarantee_holds_only_if_written_objects_were_compared_after_a_fault(steps, result):
-    (row,) = check_sequences(history_of(*steps), ["kv"]).rows
+    (row,) = check_sequences(history_of(*steps), transparency_of(["kv"])).rows
     assert (row.name, row.result) == ("kv-fault-transparent", result)
 
 
@@ -76,19 +77,21 @@ def test_a_story_has_the_retried_call_the_faults_since_and_both_replies():
 
 
 def test_require_all_leaves_transparency_out():
-    rows = check_sequences(history_of(step("put", 0)), ["kv"]).rows
+    rows = check_sequences(history_of(step("put", 0)), transparency_of(["kv"])).rows
     assert not unmet_requirements(rows, ["all", "cluster"]) and unmet_requirements(rows, ["transparent"])
     assert "transparent" in requirable_names(["kv"]) and "transparent" not in requirable_names(["bank"])
 
 
 def test_a_history_without_sequences_has_no_row_unless_that_is_required():
-    assert not check_sequences(history_of(), ["kv"]).rows
-    assert unmet_requirements(check_sequences(history_of(require=["transparent"]), ["kv"]).rows, ["transparent"])
+    assert not check_sequences(history_of(), transparency_of(["kv"])).rows
+    assert unmet_requirements(
+        check_sequences(history_of(require=["transparent"]), transparency_of(["kv"])).rows, ["transparent"]
+    )
 
 
 def test_a_malformed_step_is_refused_with_its_line():
     with pytest.raises(HistoryError, match="line 2: not a step"):
-        check_sequences(history_of(step("put", 0, result=7)), ["kv"])
+        check_sequences(history_of(step("put", 0, result=7)), transparency_of(["kv"]))
 
 
 @pytest.mark.parametrize(

@@ -7,8 +7,8 @@ import pytest
 
 from tenfold import LocalCluster
 from tenfold.chaos.selftest.sequences import dice
-from tenfold.chaos.selftest.sequences.catalog import load_tables
 from tenfold.chaos.selftest.sequences.table import Side
+from tenfold.chaos.selftest.service import load_tables
 from tenfold.chaos.selftest.services.cache.redis_commands import draw_command
 from tenfold.client.cache.connection import Connection
 from tenfold.client.clusters import create_client

@@ -11,7 +11,6 @@ from dataclasses import replace
 from tenfold.chaos.selftest.checkers.register import REGISTER_GUARANTEES, check_registers
 from tenfold.chaos.selftest.services.blob.file_watch import watching_files
 from tenfold.chaos.selftest.services.blob.housekeeping import HOUSEKEEPING, with_housekeeping
-from tenfold.chaos.selftest.services.blob.probes import PROBES
 from tenfold.chaos.selftest.workloads.generic.aws_canary import S3Line
 from tenfold.chaos.selftest.workloads.generic.intact_files import INTACT_FILES
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
@@ -54,7 +53,6 @@ WORKLOAD = WorkloadSpec(
     canary=S3Line,
     libraries=["boto3"],
     guarantees=(*REGISTER_GUARANTEES, *HOUSEKEEPING),
-    probes=PROBES,
     final_checks=[INTACT_FILES],
     observers=[watching_files],
 )

@@ -17,7 +17,6 @@ from tenfold.chaos.base.convergence import RecoveryError
 from tenfold.chaos.selftest.services.cache.canary import RedisLine
 from tenfold.chaos.selftest.services.cache.jobs.checker import GUARANTEES, WORKER_RESTART, check
 from tenfold.chaos.selftest.services.cache.jobs.plan import DRAIN_TIMEOUT_S, STREAM_QUEUES, WORKERS, Assignment
-from tenfold.chaos.selftest.services.cache.probes import PROBES
 from tenfold.chaos.selftest.workloads.generic.clients import start_task
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.selftest.workloads.generic.workers import Worker, WorkerPool
@@ -108,5 +107,4 @@ WORKLOAD = WorkloadSpec(
     canary=RedisLine,
     libraries=["redis", "rq", "celery"],
     guarantees=GUARANTEES,
-    probes=PROBES,
 )

@@ -20,8 +20,7 @@ from tenfold.chaos.selftest.checkers.register import DURABLE, LINEARIZABLE, chec
 from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.history import History
 from tenfold.chaos.selftest.services.cache.canary import RedisLine
-from tenfold.chaos.selftest.services.cache.native_probes import NATIVE_PROBES
-from tenfold.chaos.selftest.services.cache.probes import NOT_CHECKED, PROBES
+from tenfold.chaos.selftest.services.cache.probes import NOT_CHECKED
 from tenfold.chaos.selftest.services.cache.races.checker import GUARANTEES, check_races
 from tenfold.chaos.selftest.services.cache.races.clients import RacingWriters
 from tenfold.chaos.selftest.services.cache.races.databases import DATABASES, OPERATIONS, WRITE_THROUGH
@@ -136,6 +135,5 @@ WORKLOAD = WorkloadSpec(
         LINEARIZABLE._replace(bug="cache-misses-the-store"),
         *GUARANTEES,
     ),
-    probes=(*PROBES, *NATIVE_PROBES),
     not_checked=NOT_CHECKED,
 )

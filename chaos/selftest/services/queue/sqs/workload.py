@@ -8,7 +8,6 @@ the queues are FIFO queues. The others have a dead-letter queue.
 from __future__ import annotations
 
 from tenfold.chaos.selftest.checkers.delivery import DEAD_LETTERS, DELIVERY_GUARANTEES, check_delivery
-from tenfold.chaos.selftest.services.queue.probes import PROBES
 from tenfold.chaos.selftest.workloads.generic.aws_canary import SqsLine
 from tenfold.chaos.selftest.workloads.generic.delivery import DeliveryOptions, DeliveryWorkload
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
@@ -52,5 +51,4 @@ WORKLOAD = WorkloadSpec(
     canary=SqsLine,
     libraries=["boto3"],
     guarantees=(*DELIVERY_GUARANTEES, DEAD_LETTERS),
-    probes=PROBES,
 )

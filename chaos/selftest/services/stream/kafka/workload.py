@@ -20,7 +20,6 @@ from tenfold.chaos.nemesis.schedules.clients import ClientSchedule
 from tenfold.chaos.selftest.checkers.delivery import DELIVERY_GUARANTEES, check_delivery
 from tenfold.chaos.selftest.services.stream.kafka.canary import KafkaLine
 from tenfold.chaos.selftest.services.stream.kafka.settings import security_settings
-from tenfold.chaos.selftest.services.stream.probes import PROBES
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.selftest.workloads.generic.workers import Worker, WorkerPool
 
@@ -111,5 +110,4 @@ WORKLOAD = WorkloadSpec(
     canary=KafkaLine,
     libraries=["confluent-kafka"],
     guarantees=DELIVERY_GUARANTEES,
-    probes=PROBES,
 )

@@ -6,8 +6,9 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from tenfold.chaos.selftest.scenarios.scenario import Violated
+from tenfold.chaos.selftest.scenarios.trial import Trial
 from tenfold.chaos.selftest.services.cache import probes
-from tenfold.chaos.selftest.workloads.probes.trial import Trial, Violated
 from tenfold.client.cache.connection import Connection
 
 HANG_UP = b""
@@ -28,7 +29,7 @@ async def run_probe(monkeypatch, *, deposed, other):
     connections = {connection_that_receives(deposed): "n1", connection_that_receives(OK + other): "n2"}
     monkeypatch.setattr(probes, "_connections", lambda trial: nullcontext(connections))
     monkeypatch.setattr(probes, "run_redis", AsyncMock())
-    monkeypatch.setattr(probes.scenarios, "SHORT_TIMER_S", 0)
+    monkeypatch.setattr(probes.steps, "SHORT_TIMER_S", 0)
     trial = Mock(Trial, victim="n1", new_name=lambda: "key", is_deposed_leader_running=True)
     await probes.read_from_deposed_leader(trial)
     return trial

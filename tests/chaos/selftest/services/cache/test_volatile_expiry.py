@@ -5,9 +5,9 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
+from tenfold.chaos.selftest.scenarios.scenario import NoOccasion, Violated
 from tenfold.chaos.selftest.services.cache import volatile_expiry
 from tenfold.chaos.selftest.services.cache.volatile_expiry import CACHE_DATABASE, WAYS_TO_EXPIRE, TimedReplies
-from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Violated
 
 
 @pytest.mark.parametrize(

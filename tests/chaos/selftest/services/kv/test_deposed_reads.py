@@ -6,9 +6,12 @@ from types import SimpleNamespace
 import pytest
 
 from tenfold.chaos.nemesis.failover import Failover
-from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Trial
+from tenfold.chaos.selftest.scenarios.scenario import NoOccasion, OnFailover, Scenario
+from tenfold.chaos.selftest.scenarios.trial import Trial
+from tenfold.chaos.selftest.services.kv.probes import LINEARIZABLE
 from tenfold.cluster.errors import Code
 from tenfold.proto.gen.node_pb2 import QUERY, STALE, CallReply, CallRequest, SubReply, SubRequest
+from tests.chaos.selftest.scenarios.stages import mock_stage
 
 
 @pytest.mark.parametrize("has_stepped_down", [False, True])
@@ -19,7 +22,8 @@ async def test_a_late_read_is_no_occasion_although_an_earlier_status_showed_a_le
 
     router = SimpleNamespace(_dial=lambda address: SimpleNamespace(call=call))
     failover = Failover("n1", [1], is_pause=True)
-    trial = Trial(SimpleNamespace(_router=router), failover, 1, "probe", ["pause"], asks_deposed=True, calls=None)
+    probe = Scenario(LINEARIZABLE, None, trigger=OnFailover(asks_deposed=True))
+    trial = Trial(mock_stage(SimpleNamespace(_router=router)), probe, 1, failover, shard=1)
     router.bulk_channel = router._dial
     failover.claimed_shards = [1]
     failover.resumed.set()

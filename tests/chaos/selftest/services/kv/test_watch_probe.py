@@ -6,8 +6,8 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
+from tenfold.chaos.selftest.scenarios.scenario import NoOccasion, Violated
 from tenfold.chaos.selftest.services.kv.probes import watch_through_failover
-from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Violated
 from tenfold.cluster.errors import Code, TenfoldError
 
 

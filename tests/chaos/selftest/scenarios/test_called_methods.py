@@ -12,14 +12,13 @@ from functools import wraps
 import pytest
 
 from tenfold.chaos.run_command.presets import CLUSTER_PRESETS
-from tenfold.chaos.selftest.experiment.journeys import suits_journeys
 from tenfold.chaos.selftest.experiment.options import Options
-from tenfold.chaos.selftest.journeys.catalog import load_journeys
+from tenfold.chaos.selftest.experiment.scenarios import suits_journeys
 from tenfold.chaos.selftest.sequences import dice
-from tenfold.chaos.selftest.sequences.catalog import load_tables, services_of
 from tenfold.chaos.selftest.sequences.table import Side
+from tenfold.chaos.selftest.service import load_tables, services_of
 from tenfold.client.blob.file_objects import Reader, Writer
-from tests.chaos.selftest.journeys.simulation import simulate
+from tests.chaos.selftest.scenarios.simulation import journeys_of, simulate
 from tests.chaos.selftest.sequences.operations import CLASSES, run_every_operation
 from tests.client.contract.table import EXCLUDED, LOW_LEVEL, RETURNED, SERVICES
 
@@ -32,7 +31,7 @@ OWNERS = {name: classes[0] for name, classes in (CLASSES | RETURNED).items()} | 
 }
 SEQUENCES = {"queue": 3}
 """One sequence may receive no message, and then has none to extend or release. The bare run has at least sixteen."""
-CALLERS = re.compile(r"tenfold\.chaos\.selftest\.(journeys\.|sequences\.|services\..*\.(journeys|operations)$)")
+CALLERS = re.compile(r"tenfold\.chaos\.selftest\.(scenarios\.|sequences\.|services\..*\.(journeys|operations)$)")
 LOW_LEVEL_METHODS = {f"{owner}.{name}" for owner, names in EXCLUDED[LOW_LEVEL].items() for name in names.split()}
 NOT_CALLED = {
     "It sends no request.": "blob.presign",
@@ -85,7 +84,7 @@ def test_every_public_method_is_called_or_excluded_with_a_reason(service, monkey
     methods = [method for method in public_methods(service) if method[0] not in LOW_LEVEL_METHODS]
     for full_name, owner, name in methods:
         monkeypatch.setattr(owner, name, spy_on(getattr(owner, name), full_name, called))
-    row = simulate(service, *load_journeys(service), run_tables).row
+    row = simulate(service, *(journey.function for journey in journeys_of(service)), run_tables).row
     assert row.result == "held", row.evidence
     reasoned = {name for names in NOT_CALLED.values() for name in names.split() if name.startswith(service)}
     missing = {full_name for full_name, _, _ in methods} - called

@@ -9,6 +9,7 @@ from io import IOBase
 from typing import Generic, ParamSpec, Self, TypeVar
 
 from tenfold.chaos.base.report.markup import format_count, shorten
+from tenfold.chaos.selftest.scenarios.scenario import Violated
 
 P = ParamSpec("P")
 R_co = TypeVar("R_co", covariant=True)
@@ -39,16 +40,9 @@ class Call(Generic[R_co]):
         keywords = (f"{name}={show(value)}" for name, value in self._keywords.items())
         return f"client.{self.name}({', '.join([*map(show, self._arguments), *keywords])})"
 
-
-class WrongResult(Exception):
-    """A call has broken its promise. `problem` continues a sentence whose subject is the call.
-
-    `since_ns` is the last time at which all was known to be right.
-    """
-
-    def __init__(self, call: Call[object], problem: str, since_ns: int) -> None:
-        super().__init__(f"`{call}` {problem}")
-        self.since_ns = since_ns
+    def violated(self, problem: str, since_ns: int) -> Violated:
+        """Return the violation of this call's promise. `problem` continues a sentence whose subject is the call."""
+        return Violated(f"`{self}` {problem}", since_ns=since_ns)
 
 
 def show(value: object) -> str:

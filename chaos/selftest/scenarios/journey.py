@@ -15,15 +15,17 @@ import math
 from collections import Counter
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
-from dataclasses import dataclass, field
 from random import Random
 from typing import Any, TypeVar
 
 from tenfold.chaos.base.report.markup import shorten
-from tenfold.chaos.selftest.journeys.calls import Call, WrongResult, describe_difference
+from tenfold.chaos.selftest.history import Json
+from tenfold.chaos.selftest.scenarios.call import Call, describe_difference
+from tenfold.chaos.selftest.scenarios.findings import Tally
+from tenfold.chaos.selftest.scenarios.scenario import Violated, is_outage
+from tenfold.chaos.selftest.scenarios.stage import Stage
 from tenfold.chaos.selftest.tap.connections import Link, Tap, send_call
-from tenfold.chaos.selftest.workloads.generic.clients import Work, run_together
-from tenfold.chaos.selftest.workloads.probes.runner import is_outage
+from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, Work, run_together
 from tenfold.client.client import Client
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ports import Channel, ChannelBroken
@@ -45,31 +47,36 @@ SHOWN_ERROR_CHARACTERS_MAX = 120
 NOT_RETRIED = (Code.DISK_FULL, Code.OVERLOADED, Code.UNKNOWN_OUTCOME, Code.SESSION_EXPIRED)
 
 
-@dataclass
 class Course:
-    """The state of the run, which all journeys share. `steady` is a client that is never disconnected."""
+    """The state of the run, which all journeys share. `runner` tells when the workloads rest, and when they stop."""
 
-    steady: Client
-    now_ns: Callable[[], int]
-    shards: int
-    has_clock_faults: bool
-    begun: asyncio.Event = field(default_factory=asyncio.Event)
-    has_had_fault: bool = False
-    is_quiet: Callable[[], bool] = lambda: False
+    def __init__(self, stage: Stage, runner: BaseWorkload) -> None:
+        self.stage = stage
+        self.runner = runner
+        self.steady = self.new_client()
+        """A client that is never disconnected."""
+        self.begun = asyncio.Event()
+        self.healed = asyncio.Event()
+        self.has_had_fault = False
+
+    def new_client(self) -> Client:
+        return self.stage.follow_partitions(self.stage.new_client(LONG_DEADLINE_S))
 
 
 class Journey:
-    """One execution of a program. `client` is its own and has not started, and `prefix` is unique."""
+    """One execution of the function `name`, with a client of its own. `prefix` is unique."""
 
-    def __init__(self, course: Course, client: Client, prefix: str, seed: int) -> None:
+    def __init__(self, course: Course, name: str, prefix: str) -> None:
         self.course = course
-        self.client = client
+        self.stage = course.stage
+        self.client = course.new_client()
         self.steady = course.steady
-        self.now_ns = course.now_ns
+        self.now_ns = self.stage.recorder.now_ns
+        self.identity: dict[str, Json] = {"key": name}
         self.prefix = prefix
-        self.rng = Random(f"{seed}/{prefix}")
-        self.link = Link(course.now_ns)
-        Tap(client, self._delay_failed_polls, self.link)
+        self.rng = Random(f"{self.stage.seed}/{prefix}")
+        self.link = Link(self.now_ns)
+        Tap(self.client, self._delay_failed_polls, self.link)
         self.prepared = asyncio.Event()
         self.is_over = False
         """Whether the cluster has healed and the disconnections have ended."""
@@ -77,14 +84,28 @@ class Journey:
         self.checked: Counter[str] = Counter()
         """The correct results since the first fault, by method."""
         self.failed_calls = 0
-        self.awaited: list[Callable[[], WrongResult]] = []
+        self.awaited: list[Callable[[], Violated]] = []
         """For each thing that the journey is waiting for, the violation if it never happens."""
         self._disruption = asyncio.Event()
+
+    def __str__(self) -> str:
+        return f"the journey {self.identity['key']}"
+
+    @property
+    def tally(self) -> Tally:
+        return Tally(dict(self.checked), self.failed_calls)
+
+    def circumstances(self, violation: Violated) -> dict[str, Json]:
+        return {"occurred_ns": violation.since_ns, "result": self.link.cuts_since(violation.since_ns)}
+
+    def leave(self) -> None:
+        """Stop holding up the first fault."""
+        self.prepared.set()
 
     def name_in(self, shard: int, label: str) -> str:
         """Return a name whose hash tag selects a shard. Numbers beyond the last shard start again at the first."""
         names = (f"{{{self.prefix}-{number}}}{label}" for number in itertools.count())
-        shard = (shard - 1) % self.course.shards + 1
+        shard = (shard - 1) % self.stage.shards + 1
         return next(name for name in names if self.steady._router.shard_of(name.encode()) == shard)
 
     # -- time ----------------------------------------------------------------------------------------------------------
@@ -115,7 +136,7 @@ class Journey:
         with suppress(TimeoutError):
             async with asyncio.timeout_at(wake_at):
                 await self._disruption.wait()
-        while self.course.is_quiet():
+        while self.course.runner.quiet:
             await asyncio.sleep(STEP_S)
 
     async def until_disruption(self) -> None:
@@ -159,20 +180,20 @@ class Journey:
         return LONG_DEADLINE_S if is_patient else SHORT_DEADLINE_S
 
     @contextmanager
-    def _awaiting(self, violation: Callable[[], WrongResult]) -> Iterator[None]:
+    def _awaiting(self, violation: Callable[[], Violated]) -> Iterator[None]:
         self.awaited.append(violation)
         try:
             yield
         finally:
             self.awaited.remove(violation)
 
-    async def eventually(self, find_problem: Callable[[], Awaitable[WrongResult | None]]) -> None:
+    async def eventually(self, find_problem: Callable[[], Awaitable[Violated | None]]) -> None:
         """Wait until there is no problem. The runner reports one that stays the same although the cluster answers.
 
         A problem that changes, such as a backlog that shrinks, gets new patience.
         """
 
-        async def wait_for_change(known: WrongResult) -> WrongResult | None:
+        async def wait_for_change(known: Violated) -> Violated | None:
             with self._awaiting(lambda: known):
                 while True:
                     await asyncio.sleep(STEP_S)
@@ -193,13 +214,13 @@ class Journey:
 
     def expect(self, call: Call[object], actual: object, expected: object, since_ns: int, verb: str = "gave") -> None:
         if actual != expected:
-            raise WrongResult(call, f"{verb} {describe_difference(actual, expected)}", since_ns)
+            raise call.violated(f"{verb} {describe_difference(actual, expected)}", since_ns)
         self.confirm(call)
 
     def returning(self, call: Call[object]) -> AbstractContextManager[None]:
         """Return a context for a block that makes `call`, which must end once the cluster has healed."""
         since_ns = self.now_ns()
-        return self._awaiting(lambda: WrongResult(call, "still hangs, although the cluster has healed", since_ns))
+        return self._awaiting(lambda: call.violated("still hangs, although the cluster has healed", since_ns))
 
     @contextmanager
     def attempting(
@@ -213,15 +234,15 @@ class Journey:
         try:
             with self.returning(call):
                 yield
-        except WrongResult:
+        except Violated:
             raise
         except Exception as error:
             if not isinstance(error, TenfoldError) or not is_outage(error):
-                raise WrongResult(call, f"raised {_describe(error)}, which no outage explains", since_ns) from error
+                raise call.violated(f"raised {_describe(error)}, which no outage explains", since_ns) from error
             elapsed_s = (self.now_ns() - since_ns) / 1e9
             if elapsed_s < retries_for_s / 2 and error.code not in NOT_RETRIED:
                 problem = f"raised {_describe(error)} after {elapsed_s:.2f} s, instead of retrying until its deadline"
-                raise WrongResult(call, problem, since_ns) from error
+                raise call.violated(problem, since_ns) from error
             self.failed_calls += 1
 
     @contextmanager
@@ -230,14 +251,14 @@ class Journey:
         opened_ns = self.now_ns()
         try:
             yield
-        except WrongResult:
+        except Violated:
             raise
         except Exception as error:
             problem = f"raised {_describe(error)}, instead of retrying until the cluster is back"
-            raise WrongResult(call, problem, max(opened_ns, self.recent_ns())) from error
+            raise call.violated(problem, max(opened_ns, self.recent_ns())) from error
 
-    def ended_early(self, call: Call[object]) -> WrongResult:
-        return WrongResult(call, "ended without an error, instead of waiting for more", self.recent_ns())
+    def ended_early(self, call: Call[object]) -> Violated:
+        return call.violated("ended without an error, instead of waiting for more", self.recent_ns())
 
     def recent_ns(self) -> int:
         """Return a time before the disruption that may be affecting a call now."""
@@ -272,7 +293,7 @@ class Journey:
         self, call: Call[R], read: Callable[[R], Awaitable[object]], expected: object
     ) -> None:
         since_ns = self.recent_ns()
-        with self._awaiting(lambda: WrongResult(call, "gives no result, although the cluster has healed", since_ns)):
+        with self._awaiting(lambda: call.violated("gives no result, although the cluster has healed", since_ns)):
             while True:
                 deadline_s = self.draw_deadline_s()
                 timed_call = call.within(deadline_s)
@@ -296,10 +317,6 @@ class Journey:
             return seen
 
         await self.keep_reading(call, read, expected)
-
-
-Program = Callable[[Journey], Awaitable[None]]
-"""Prepares its data, awaits `begin`, and returns once the run is over and it has checked all. Raises WrongResult."""
 
 
 class _MainEnded(Exception):

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 
+from tenfold.chaos.selftest.scenarios.scenario import NoOccasion, Violated
+from tenfold.chaos.selftest.scenarios.trial import Trial
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
-from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Trial, Violated
 from tenfold.cluster.errors import TenfoldError
 
 POLL_S = 0.1
@@ -48,9 +48,9 @@ async def observe_timer(
 ) -> None:
     """Wait for the end of a timer that was requested at `started_at`. Raises Violated if it is early or never comes."""
     # A clock that is not skewed on purpose differs from this process's only by the adjustments of NTP.
-    clock_ratio = CLOCK_RATIO if "clock" in trial.faults else 0.99
+    clock_ratio = CLOCK_RATIO if trial.stage.has_clock_faults else 0.99
     await eventually(has_ended, f"{subject} had not ended")
-    elapsed_s = time.monotonic() - started_at
+    elapsed_s = trial.now_s() - started_at
     if elapsed_s < clock_ratio * seconds - TIMING_SLACK_S:
         raise Violated(f"{subject} ended within {elapsed_s:.2f} s")
 
@@ -74,11 +74,11 @@ async def check_timers(
 
     endless, spanning, short = (trial.new_name() for _ in range(3))
     await start(endless, ENDLESS_S)
-    started_at = time.monotonic()
+    started_at = trial.now_s()
     await start(spanning, SPANNING_TIMER_S)
     await run_together([observe(spanning, SPANNING_TIMER_S, started_at), trial.fail_over()])
     has_spanned_fault = trial.fault_time < started_at + SPANNING_TIMER_S
-    started_at = time.monotonic()
+    started_at = trial.now_s()
     await start(short, SHORT_TIMER_S)
     await observe(short, SHORT_TIMER_S, started_at)
     if await has_ended(endless):

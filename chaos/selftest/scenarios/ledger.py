@@ -11,8 +11,9 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
 from tenfold.chaos.base.report.markup import format_count
-from tenfold.chaos.selftest.journeys.calls import Call, WrongResult
-from tenfold.chaos.selftest.journeys.journey import STEP_S, Journey
+from tenfold.chaos.selftest.scenarios.call import Call
+from tenfold.chaos.selftest.scenarios.journey import STEP_S, Journey
+from tenfold.chaos.selftest.scenarios.scenario import Violated
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
 from tenfold.cluster.errors import TenfoldError
 
@@ -88,14 +89,14 @@ class Receipts:
         self._next_positions: defaultdict[str, int] = defaultdict(int)
 
     def add(self, item: bytes | None) -> None:
-        """Note the next item. Raises WrongResult."""
+        """Note the next item. Raises Violated."""
         noun = self._ledger.noun
         if item is None or item not in self._ledger.writes:
-            raise WrongResult(self.call, f"gave the {noun} {item!r}, which nobody had written", 0)
+            raise self.call.violated(f"gave the {noun} {item!r}, which nobody had written", 0)
         write = self._ledger.writes[item]
         if item in self._received:
             if not self._may_repeat:
-                raise WrongResult(self.call, f"gave the {noun} {item!r} twice instead of once", write.sent_ns)
+                raise self.call.violated(f"gave the {noun} {item!r} twice instead of once", write.sent_ns)
             return
         if self._is_ordered:
             self._check_order(item, write)
@@ -108,9 +109,9 @@ class Receipts:
         if skipped := self._missing(lane[start : write.position]):
             count = format_count(len(skipped), f"acknowledged {self._ledger.noun}")
             problem = f"skipped {count}: it gave {item!r} when {skipped[0]!r} was next"
-            raise WrongResult(self.call, problem, self._last_right_ns(skipped[0]))
+            raise self.call.violated(problem, self._last_right_ns(skipped[0]))
         if write.position < start and self._missing([item]):
-            raise WrongResult(self.call, f"gave {item!r} after {lane[start - 1]!r} instead of before it", write.sent_ns)
+            raise self.call.violated(f"gave {item!r} after {lane[start - 1]!r} instead of before it", write.sent_ns)
         self._next_positions[write.lane] = max(start, write.position + 1)
 
     def _last_right_ns(self, missing: bytes) -> int:
@@ -127,16 +128,16 @@ class Receipts:
         self._excused.update(self._ledger.writes)
 
     async def complete(self) -> None:
-        """Wait for the remaining items, once all writes have ended. Raises WrongResult."""
+        """Wait for the remaining items, once all writes have ended. Raises Violated."""
 
-        async def find_missing() -> WrongResult | None:
+        async def find_missing() -> Violated | None:
             if not (missing := self._missing(list(self._ledger.writes))):
                 return None
             count = format_count(len(missing), f"acknowledged {self._ledger.noun}")
-            return WrongResult(self.call, f"never gave {count}, first {missing[0]!r}", self._last_right_ns(missing[0]))
+            return self.call.violated(f"never gave {count}, first {missing[0]!r}", self._last_right_ns(missing[0]))
 
         await self._journey.eventually(find_missing)
         for item, write in self._ledger.writes.items():
             if write.refusal and item in self._received:
                 problem = f"gave {item!r}, although its write had failed with the definite error {write.refusal}"
-                raise WrongResult(self.call, problem, write.sent_ns)
+                raise self.call.violated(problem, write.sent_ns)

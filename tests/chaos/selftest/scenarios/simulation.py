@@ -7,10 +7,11 @@ from unittest.mock import patch
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.nemesis.entry import Entry
 from tenfold.chaos.selftest.bugs.patch import Patch
-from tenfold.chaos.selftest.journeys.catalog import load_journeys
-from tenfold.chaos.selftest.journeys.findings import check_journeys
-from tenfold.chaos.selftest.journeys.journey import LONG_DEADLINE_S
-from tenfold.chaos.selftest.journeys.runner import JourneyRunner
+from tenfold.chaos.selftest.scenarios.findings import check_scenario
+from tenfold.chaos.selftest.scenarios.runner import ScenarioRunner
+from tenfold.chaos.selftest.scenarios.scenario import journeys
+from tenfold.chaos.selftest.scenarios.stage import Stage
+from tenfold.chaos.selftest.service import scenarios_of
 from tenfold.chaos.selftest.sim import run
 from tenfold.chaos.selftest.sim.runtime.clock import WALL_START_MS, HostClock
 from tenfold.chaos.selftest.sim.services.blob.sidecar import BlobSidecar
@@ -55,13 +56,11 @@ class SimulatedJourneys(SimulatedWorkload):
         (process,) = cluster.client_processes
         names = (f"journeys/{number}" for number in itertools.count())
 
-        def new_client():
+        def new_client(deadline_s):
             addresses = list(cluster.network.names)
-            return cluster.client(next(names), addresses, process.clock, deadline_s=LONG_DEADLINE_S, limits=DEFAULT)
+            return cluster.client(next(names), addresses, process.clock, deadline_s=deadline_s, limits=DEFAULT)
 
-        self._driver = JourneyRunner(
-            self.recorder, self.programs, new_client, cluster.shards, self._seed, has_clock_faults=False
-        )
+        self._driver = ScenarioRunner(Stage(self.recorder, new_client, cluster.shards, self._seed), self.scenarios)
         await cluster.loop.start(process, self._driver.open(), "journeys")
         return cluster.loop.create_task(self._driver.run(), name="load")
 
@@ -76,17 +75,22 @@ class SimulatedJourneys(SimulatedWorkload):
         return Verdict.OK, 0, []
 
 
+def journeys_of(service):
+    return [scenario for scenario in scenarios_of([service]) if scenario.is_journey]
+
+
 def simulate(service, *programs, seed=1, duration_s=6, faults=FAULTS):
     """Return the findings of a service's journeys, or of the given ones."""
 
     class Workload(SimulatedJourneys):
         sidecar_factories = SIDECARS.get(service, ())
 
-    Workload.programs = {service: programs or load_journeys(service)}
+    own = journeys_of(service)
+    Workload.scenarios = journeys(own[0].guarantee, *programs) or own
     timeline = tuple(entry for entry in faults if entry.at_s < duration_s)
     options = run.Options(seed, duration_s, 3, 2, schedule=(), shipped_limits=True, timeline=timeline)
     with patch.object(run, "load_workload", lambda name: Workload):
         simulation = run.Run(options)
     result = simulation.execute()
     assert result.verdict == "ok", "\n".join(result.reasons)
-    return check_journeys(simulation.workload.history(), service)
+    return check_scenario(simulation.workload.history(), own[0])

@@ -8,13 +8,17 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 
 from tenfold.chaos.selftest.history import Recorder, make_header, parse_history
-from tenfold.chaos.selftest.journeys.calls import Call, WrongResult
-from tenfold.chaos.selftest.journeys.findings import check_journeys
-from tenfold.chaos.selftest.journeys.journey import Course, Journey
-from tenfold.chaos.selftest.journeys.ledger import Ledger, Receipts
-from tenfold.chaos.selftest.journeys.runner import PATIENCE_ANSWERS, JourneyRunner
+from tenfold.chaos.selftest.scenarios.call import Call
+from tenfold.chaos.selftest.scenarios.disconnections import PATIENCE_ANSWERS
+from tenfold.chaos.selftest.scenarios.findings import check_scenario
+from tenfold.chaos.selftest.scenarios.journey import Course, Journey
+from tenfold.chaos.selftest.scenarios.ledger import Ledger, Receipts
+from tenfold.chaos.selftest.scenarios.runner import ScenarioRunner
+from tenfold.chaos.selftest.scenarios.scenario import Violated, journeys
+from tenfold.chaos.selftest.services.stream.journeys import LONG_CALLS
 from tenfold.chaos.selftest.tap.connections import Link
 from tenfold.cluster.errors import Code, TenfoldError
+from tests.chaos.selftest.scenarios.stages import mock_stage
 
 
 class Stream:
@@ -31,11 +35,11 @@ def now_ns():
 
 
 def new_journey():
-    return Journey(Course(MagicMock(), now_ns, shards=1, has_clock_faults=False), MagicMock(), "journey", seed=1)
+    return Journey(Course(mock_stage(recorder=MagicMock(now_ns=now_ns)), MagicMock(quiet=False)), "follow", "journey")
 
 
 def expecting(problem):
-    return pytest.raises(WrongResult, match=problem) if problem else nullcontext()
+    return pytest.raises(Violated, match=problem) if problem else nullcontext()
 
 
 @pytest.mark.parametrize(
@@ -103,7 +107,7 @@ async def test_a_slow_consumer_is_stuck_only_once_its_backlog_stops_shrinking(la
 
     async def find_backlog():
         backlog = next(backlogs, last_backlog)
-        return WrongResult(FOLLOW, f"never gave {backlog} records", 0) if backlog else None
+        return FOLLOW.violated(f"never gave {backlog} records", 0) if backlog else None
 
     async def catch_up(journey):
         await journey.begin()
@@ -137,14 +141,14 @@ async def result_of(*programs, error=None, is_healed=True):
     client.kv.put = put
     file = io.BytesIO()
     recorder = Recorder(file, make_header(1, {}, {}), now_ns, buffered=False)
-    runner = JourneyRunner(recorder, {"stream": programs}, lambda: client, shards=1, seed=1, has_clock_faults=False)
+    scenarios = journeys(LONG_CALLS, *programs)
+    runner = ScenarioRunner(mock_stage(client, recorder), scenarios)
     await runner.open()
     runner.stop()
     await runner.run()
-    if is_healed:
-        await runner.read_back()
+    await (runner.read_back() if is_healed else runner.read_back_unhealed())
     await runner.close()
-    return check_journeys(parse_history(file.getvalue().split(b"\n")), "stream").row.result
+    return check_scenario(parse_history(file.getvalue().split(b"\n")), scenarios[0]).row.result
 
 
 def test_a_violation_names_the_disconnection_in_which_its_call_began():

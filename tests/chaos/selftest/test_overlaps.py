@@ -3,7 +3,8 @@
 import pytest
 
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, GuaranteeResult
-from tenfold.chaos.selftest.checkers.overlaps import OVERLAPS, withdraw_overlapping
+from tenfold.chaos.selftest.overlaps import withdraw_overlapping
+from tenfold.chaos.selftest.service import CORE_SERVICES, load_service
 from tenfold.chaos.selftest.verdict import guarantees_of
 
 
@@ -30,8 +31,8 @@ def test_a_violation_withdraws_the_promises_that_it_may_break(violated, other, r
 def test_the_overlaps_name_existing_guarantees():
     names = {
         f"{service}-{name}"
-        for service, overlaps in OVERLAPS.items()
-        for first, others in overlaps.items()
+        for service in CORE_SERVICES
+        for first, others in load_service(service).overlaps.items()
         for name in (first, *others.split())
     }
-    assert names <= guarantees_of([*OVERLAPS, "redis"]).keys()
+    assert names <= guarantees_of([*CORE_SERVICES, "redis"]).keys()

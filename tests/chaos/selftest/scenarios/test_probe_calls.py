@@ -3,8 +3,8 @@
 import pytest
 
 from tenfold.chaos.selftest.history import PROBE, Recorder, make_header, read_history
+from tenfold.chaos.selftest.scenarios.recorded_calls import CallRecorder
 from tenfold.chaos.selftest.verdict import check_history
-from tenfold.chaos.selftest.workloads.probes.calls import CallRecorder
 from tenfold.cluster.errors import Code, TenfoldError
 
 

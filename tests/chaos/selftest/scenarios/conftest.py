@@ -1,4 +1,4 @@
-"""The async tests of journeys run in virtual time."""
+"""The async tests of scenarios run in virtual time."""
 
 from tests.client.virtual_time import VirtualLoop
 

@@ -1,24 +1,21 @@
-"""The definition of a probe, and the means of one trial: its client, its failover, and lost or misdirected calls.
-
-A scenario returns if its guarantee held, and raises `Violated` if a reply contradicts it. No verdict depends on the
-host's speed: a time is only used as a lower bound, and patience is counted in answered requests.
-"""
+"""The means of one trial of a probe: its client, its failover, and lost or misdirected calls."""
 
 from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from copy import deepcopy
-from typing import NamedTuple, TypeVar
+from random import Random
+from typing import TypeVar
 
-from tenfold.chaos.base.situations import Situation
 from tenfold.chaos.nemesis.failover import STEP_TIMEOUT_S, Failover
-from tenfold.chaos.selftest.checkers.guarantees import Guarantee
+from tenfold.chaos.selftest.history import Json
+from tenfold.chaos.selftest.scenarios.recorded_calls import CallRecorder
+from tenfold.chaos.selftest.scenarios.scenario import NoOccasion, OnFailover, Scenario, Violated
+from tenfold.chaos.selftest.scenarios.stage import Stage
 from tenfold.chaos.selftest.tap.connections import Interceptor, Tap, TappedChannel, send_call
-from tenfold.chaos.selftest.workloads.probes.calls import CallRecorder
-from tenfold.client.client import Client
 from tenfold.client.kv.results import KvItem
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ports import Channel, ChannelBroken
@@ -27,74 +24,29 @@ from tenfold.proto.gen import cluster_pb2, node_pb2
 
 R = TypeVar("R")
 
+CALL_DEADLINE_S = 60.0
+"""The deadline of a probe's requests. One whose reply is withheld must outlast all steps of a failover."""
 SEND_S = 0.2
 """The time that a request gets to reach a paused node's socket. Nothing confirms its arrival."""
 
 
-class Violated(Exception):
-    """A reply contradicts the guarantee. `lost` counts the acknowledged writes that are gone."""
-
-    def __init__(self, text: str, lost: int = 0) -> None:
-        super().__init__(text)
-        self.lost = lost
-
-
-class NoOccasion(Exception):
-    """The situation that the probe needs did not arise. The message says why."""
-
-
-def expect(actual: object, expected: object, subject: str) -> None:
-    """Raise Violated unless the two are equal."""
-    if actual != expected:
-        raise Violated(f"{subject} was {actual!r} instead of {expected!r}")
-
-
-class Probe(NamedTuple):
-    """A guarantee, which must name its `service`, and the scenario that exercises it."""
-
-    guarantee: Guarantee
-    scenario: Callable[[Trial], Awaitable[None]]
-    observation: str
-    """What a successful trial shows. The evidence adds the number of failovers."""
-    asks_deposed: bool = False
-    """Whether it needs a paused leader. Only its trials then count as occasions, whatever a checker has seen."""
-    may_ask_deposed: bool = False
-    """Whether it asks the deposed leader if the fault is a pause, and otherwise does without."""
-    needs_crash: bool = False
-    """Whether a clean restart is no occasion, because the leader then finishes its writes."""
-    needs_unconfirmed_writes: bool = False
-    """Whether the followers must get entries whose commit the old leader never learns of."""
-    routing_key: bytes | None = None
-    """Selects the shard, if the probe's data cannot be placed in any shard."""
-    unless_fault: str = ""
-    """A kind of fault under which the guarantee is not promised."""
-    background: Situation | None = None
-    """The background work that a successful trial has seen. Such a probe stages no failover, and repeats instead."""
-
-    @property
-    def name(self) -> str:
-        return self.guarantee.full_name(workload="")
-
-
 class Trial:
-    """One execution of a probe in `shard`. `client` is its own and has not started, and `prefix` is unique."""
+    """One execution of a probe in `shard`, with a client of its own. `number` counts the trials of a run from 1."""
 
-    def __init__(
-        self,
-        client: Client,
-        failover: Failover,
-        shard: int,
-        prefix: str,
-        faults: Collection[str],
-        asks_deposed: bool,
-        calls: CallRecorder,
-    ) -> None:
-        self.calls = calls
+    tally = None
+
+    def __init__(self, stage: Stage, probe: Scenario, number: int, failover: Failover, shard: int) -> None:
+        self.stage = stage
+        self.client = stage.new_client(CALL_DEADLINE_S)
+        self.calls = CallRecorder(stage.recorder, number)
         """Records the client's coroutine methods by itself. Iterations and other calls must be made through it."""
-        self.client = client
-        self.asks_deposed = asks_deposed
-        self.faults = faults
-        """The kinds of faults of the whole run."""
+        self.now_s = stage.now_s
+        self.identity: dict[str, Json] = {"shard": shard, "trial": number}
+        needs = probe.trigger if isinstance(probe.trigger, OnFailover) else OnFailover()
+        self.asks_deposed = asks_deposed = failover.is_pause and (needs.asks_deposed or needs.may_ask_deposed)
+        prefix = f"probe-{stage.seed}-{number - 1}"
+        self.rng = Random(prefix)
+        self._service = probe.guarantee.service
         self._failover = failover
         self._shard = shard
         self._names = (f"{prefix}-{number}" for number in itertools.count(1))
@@ -102,7 +54,18 @@ class Trial:
         self._asked = failover.asked.expect() if asks_deposed else asyncio.Event()
         self._answered = failover.answered.expect() if asks_deposed else asyncio.Event()
         self._has_asked_too_late = False
-        self._tap = Tap(client)
+        self._tap = Tap(self.client)
+
+    def __str__(self) -> str:
+        return "the probe"
+
+    async def start(self) -> None:
+        await self.client.start()
+        self.calls.attach(self.client, self._service)
+
+    def circumstances(self, violation: Violated) -> dict[str, Json]:
+        """The recorded calls show them."""
+        return {}
 
     def new_name(self, shard_of: Callable[[str], int] | None = None) -> str:
         """Return an unused name that belongs to the trial's shard: as a key, or according to `shard_of`."""
@@ -132,7 +95,7 @@ class Trial:
 
     @property
     def fault_time(self) -> float:
-        """When the fault hit the leader, on the monotonic clock."""
+        """When the fault hit the leader, by `now_s`."""
         return self._failover.injected_at
 
     @property

@@ -11,48 +11,11 @@ from collections.abc import Sequence
 
 import msgspec
 
-from tenfold.chaos.selftest.checkers.guarantees import SERVICE_BY_WORKLOAD, Assessment, GuaranteeResult
+from tenfold.chaos.selftest.checkers.guarantees import Assessment, GuaranteeResult
+from tenfold.chaos.selftest.service import CORE_SERVICES, load_service, service_of
 
 OF_WHOLE_SERVICE = frozenset({"fault-transparent", "long-calls"})
 """These compare the results of any calls, so they overlap with every promise that a client can observe."""
-UNOBSERVABLE = frozenset({"repaired", "collected", "redundant"})
-"""These are checked on the nodes' disks."""
-OVERLAPS = {
-    "kv": {
-        "durable": "linearizable atomic expires swept",
-        "linearizable": "lease-reads applied-once",
-        "swept": "expires watched",
-    },
-    "lock": {
-        "failover": "exclusive expires never-early renewed fair delay released",
-        "never-early": "renewed exclusive",
-        "exclusive": "fenced",
-    },
-    "queue": {
-        "durable": "dead-letters moved-once redelivered delayed retention",
-        "not-repeated": "sent-once moved-once",
-        "exclusive": "in-flight redelivered result-once",
-        "in-flight": "redelivered",
-        "dead-letters": "moved-once",
-    },
-    "stream": {
-        "durable": "produced-once offsets at-least-once retention compacted",
-        "not-repeated": "produced-once offsets",
-        "ordered": "produced-once",
-        "offsets": "at-least-once",
-    },
-    "blob": {
-        "durable": "linearizable whole listed repaired collected",
-        "linearizable": "whole conditional",
-    },
-    "cache": {
-        "durable": "linearizable current retry-safe",
-        "linearizable": "current applied-once retry-safe",
-        "current": "invalidated load-current retry-safe",
-        "coherent": "invalidated writes-back",
-    },
-}
-"""For each service, the short names of the guarantees that one event can break together. It applies both ways."""
 
 
 def withdraw_overlapping(rows: Sequence[Assessment]) -> list[Assessment]:
@@ -73,13 +36,14 @@ def _overlap(first_name: str, second_name: str) -> bool:
     (service, first), (other_service, second) = _split(first_name), _split(second_name)
     if service != other_service:
         return False
-    if {first, second} & OF_WHOLE_SERVICE:
-        return not {first, second} & UNOBSERVABLE
-    overlaps = OVERLAPS.get(service, {"durable": "linearizable"})
+    core = load_service(service) if service in CORE_SERVICES else None
+    if core and {first, second} & OF_WHOLE_SERVICE:
+        return {first, second}.isdisjoint(core.unobservable)
+    overlaps = core.overlaps if core else {"durable": "linearizable"}
     return first == second or second in overlaps.get(first, "").split() or first in overlaps.get(second, "").split()
 
 
 def _split(name: str) -> tuple[str, str]:
     """Return the service and the short name of a guarantee."""
     workload, _, short_name = name.partition("-")
-    return SERVICE_BY_WORKLOAD.get(workload, workload), short_name
+    return service_of(workload) or workload, short_name

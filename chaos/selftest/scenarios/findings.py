@@ -1,0 +1,142 @@
+"""Turns the results of scenarios, which are events of the process `PROBE`, into the results of guarantees.
+
+The `f` of a result is the full name of a guarantee, and its type is what was observed:
+
+ok     the guarantee held
+fail   a violation, which `note` describes; `lost_writes` counts the acknowledged writes that were lost
+info   nothing, for the reason in `note`
+
+A trial's result follows its calls (`recorded_calls.py`). Each `ok` is one occasion. An `info` leaves the guarantee
+undecided if it has an `error`, which no fault explains.
+
+A journey begins with an `invoke`, and its events name it in `key`. The `result` of its `ok` is a `Tally`, and that of
+its `fail` lists the disconnections since `occurred_ns`, when all was right. Its `info` always leaves it undecided.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from dataclasses import replace
+from typing import NamedTuple, TypeVar
+
+import msgspec
+
+from tenfold.chaos.base.report.clock import shown_s
+from tenfold.chaos.base.report.markup import format_count
+from tenfold.chaos.selftest.checkers.guarantees import Assessment, GuaranteeResult
+from tenfold.chaos.selftest.checkers.occasions import NodeFaults
+from tenfold.chaos.selftest.checkers.register import LINEARIZABLE
+from tenfold.chaos.selftest.checkers.result import CheckResult, Witness
+from tenfold.chaos.selftest.history import Event, History, HistoryError, line_of_event
+from tenfold.chaos.selftest.scenarios.recorded_calls import calls_before
+from tenfold.chaos.selftest.scenarios.scenario import InBackground, Scenario
+
+R = TypeVar("R")
+
+_WITHOUT_FINDING = (GuaranteeResult.HELD, GuaranteeResult.NOT_EXERCISED)
+_PRECEDENCE = (GuaranteeResult.VIOLATED, GuaranteeResult.UNDECIDED, *_WITHOUT_FINDING)
+
+
+class Tally(msgspec.Struct):
+    checked: dict[str, int]
+    """The correct results since the first fault, by method."""
+    failed_calls: int
+    """The calls that raised the error of an outage."""
+
+
+class Findings(NamedTuple):
+    """What the scenarios of one guarantee have shown."""
+
+    row: Assessment
+    violations: list[Witness]
+    undecided: list[str]
+    lost: int
+
+
+def add_scenario_findings(check: CheckResult, history: History, scenarios: Iterable[Scenario]) -> CheckResult:
+    """Return a workload's result with the findings of its scenarios. Its guarantees must have their full names.
+
+    The guarantee of journeys gets a row only if they ran or were required. Raises HistoryError.
+    """
+    rows = {row.name: row for row in check.guarantees}
+    shown = {event.f for event in history.probes}.union(history.header.options.get("require", ()))
+    for name, scenario in {scenario.name: scenario for scenario in scenarios}.items():
+        if scenario.is_journey and name not in shown:
+            continue
+        row, violations, undecided, lost = check_scenario(history, scenario)
+        rows[name] = _merge(scenario, row, rows.get(name))
+        if violations or undecided:
+            # A probe's writes are no operations of the history, so those that were lost have not been counted yet.
+            result = msgspec.structs.replace(check.result, acknowledged=check.result.acknowledged + lost)
+            if violations and scenario.guarantee.name == LINEARIZABLE.name:
+                result.linearizable = False
+            questions = [f"{name}: {question}" for question in undecided]
+            check = replace(check, result=result).with_findings(violations, questions, lost=lost)
+    return replace(check, guarantees=list(rows.values()))
+
+
+def check_scenario(history: History, scenario: Scenario) -> Findings:
+    """Assess a scenario's guarantee, by the results of all scenarios that share it. Raises HistoryError."""
+    return (_check_journeys if scenario.is_journey else _check_trials)(history, scenario)
+
+
+def _merge(scenario: Scenario, probed: Assessment, checked: Assessment | None) -> Assessment:
+    """Return the one row of a guarantee that the workload's checker may have assessed too."""
+    if checked is None or (scenario.asks_deposed and checked.result in _WITHOUT_FINDING):
+        return probed
+    return min(checked, probed, key=lambda row: _PRECEDENCE.index(row.result))
+
+
+def _check_trials(history: History, probe: Scenario) -> Findings:
+    events = [event for event in history.probes if event.f == probe.name]
+    is_background = isinstance(probe.trigger, InBackground)
+    counted_after_ns = NodeFaults(history).first_ns if is_background else -1
+    trials = sum(event.type == "ok" and event.time > counted_after_ns for event in events)
+    failures = [event for event in events if event.type == "fail"]
+    violations = [_trial_witness(event, history) for event in failures]
+    undecided = [event.note or "" for event in events if event.error]
+    obstacles = [event.note or "" for event in events if event.type == "info"]
+    guarantee = probe.guarantee._replace(name=probe.name, advice=obstacles[-1] if obstacles else probe.guarantee.advice)
+    evidence = f"{probe.observation}, in {format_count(trials, 'trial' if is_background else 'failover')}"
+    row = guarantee.assess(trials, evidence, violations, undecided)
+    return Findings(row, violations, undecided, lost=sum(event.lost_writes for event in failures))
+
+
+def _trial_witness(failure: Event, history: History) -> Witness:
+    text = f"{failure.note} (seen at {shown_s(failure.time):.2f} s)"
+    return Witness(text, calls_before(failure, history.probes), guarantee=failure.f, seen_ns=failure.time)
+
+
+def _check_journeys(history: History, scenario: Scenario) -> Findings:
+    guarantee = scenario.guarantee._replace(name=scenario.name)
+    events = [event for event in history.probes if event.f == guarantee.name]
+    violations = [_journey_witness(event) for event in events if event.type == "fail"]
+    undecided = [event.note or "" for event in events if event.type == "info"]
+    tallies = [_result_of(event, Tally) for event in events if event.type == "ok"]
+    checked = sum((Counter(tally.checked) for tally in tallies), Counter[str]())
+    evidence = (
+        f"{format_count(len(checked), 'method')} gave {format_count(checked.total(), 'correct result')}, "
+        f"and {format_count(sum(tally.failed_calls for tally in tallies), 'call')} reported an outage"
+    )
+    # Whatever has cut the run short decides the verdict, so these affect only the row.
+    begun = Counter(event.key for event in events if event.type == "invoke")
+    ended = Counter(event.key for event in events if event.type != "invoke")
+    unfinished = [f"the run ended before the program {name} had checked its results" for name in begun - ended]
+    row = guarantee.assess(checked.total(), evidence, violations, undecided + unfinished)
+    return Findings(row, violations, undecided, lost=0)
+
+
+def _journey_witness(failure: Event) -> Witness:
+    text = failure.note or ""
+    if cuts_ns := _result_of(failure, list[int]):
+        later = f" and {format_count(len(cuts_ns) - 1, 'time')} later" if len(cuts_ns) > 1 else ""
+        text += f"; the experiment broke this client's connections at {shown_s(cuts_ns[0]):.1f} s{later}"
+    return Witness(text, guarantee=failure.f, since_ns=failure.occurred_ns or 0, seen_ns=failure.time)
+
+
+def _result_of(event: Event, kind: type[R]) -> R:
+    try:
+        return msgspec.convert(event.result, kind)
+    except msgspec.ValidationError as error:
+        raise HistoryError(line_of_event(event.index), f"not the result of a journey: {error}") from None

@@ -1,0 +1,178 @@
+"""Runs scenarios on a stage, each when its trigger says so, and records their results as `findings.py` describes."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
+from random import Random
+
+from tenfold.chaos.nemesis.failover import Failover
+from tenfold.chaos.selftest.checkers.injected_faults import injected_faults
+from tenfold.chaos.selftest.history import CLUSTER, Event
+from tenfold.chaos.selftest.scenarios.disconnections import AlreadyViolated, supervise
+from tenfold.chaos.selftest.scenarios.failovers import FailoverProbes
+from tenfold.chaos.selftest.scenarios.journey import Course, Journey, run_beside
+from tenfold.chaos.selftest.scenarios.scenario import (
+    InBackground,
+    NoOccasion,
+    OnFailover,
+    Scenario,
+    Unfinished,
+    Violated,
+    is_outage,
+)
+from tenfold.chaos.selftest.scenarios.stage import Stage
+from tenfold.chaos.selftest.scenarios.trial import Trial
+from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, run_together
+from tenfold.cluster.errors import TenfoldError
+
+TRIAL_TIMEOUT_S = 150.0
+
+
+class ScenarioRunner(BaseWorkload):
+    """Runs those `scenarios` that the stage can."""
+
+    def __init__(self, stage: Stage, scenarios: Iterable[Scenario]) -> None:
+        super().__init__(stage.recorder)
+        self._stage = stage
+        self._scenarios = [scenario for scenario in scenarios if stage.can_run(scenario)]
+        self._exercised: set[Scenario] = set()
+        self._violated: set[str] = set()
+        self._trials: list[asyncio.Task[None]] = []
+        self._background_trials: dict[Scenario, asyncio.Task[None] | None] = {}
+        self._journeys: dict[Journey, asyncio.Task[None]] = {}
+        self._course = Course(stage, self)
+        staged = {probe: probe.trigger for probe in self._scenarios if isinstance(probe.trigger, OnFailover)}
+        self.failovers = FailoverProbes(stage, staged, self._start_trial, self._exercised) if staged else None
+        """Takes part in staged failovers. It is None if no scenario needs one."""
+        stage.recorder.fault_listeners.append(self._notice_fault)
+
+    async def _execute(
+        self, scenario: Scenario, execution: Trial | Journey, run: Callable[[], Awaitable[None]]
+    ) -> None:
+        """Run a scenario once with its own client, and record the result."""
+        record = partial(self.recorder.record_probe, f=scenario.name, **execution.identity)
+        try:
+            await run()
+        except AlreadyViolated:
+            pass
+        except Violated as violation:
+            self._exercised.add(scenario)
+            self._violated.add(scenario.name)
+            record("fail", note=str(violation), lost_writes=violation.lost, **execution.circumstances(violation))
+        except Unfinished as problem:
+            record("info", note=f"{execution} {problem}", error="TIMED_OUT")
+        except (NoOccasion, OSError) as obstacle:
+            record("info", note=str(obstacle) or f"a request of {execution} timed out")
+        except TenfoldError as error:
+            note = f"a request of {execution} failed: {error.message}"
+            record("info", note=note, error=None if is_outage(error) else error.code.name)
+        else:
+            self._exercised.add(scenario)
+            record("ok", result=execution.tally)
+            if isinstance(scenario.trigger, InBackground):
+                shard = execution.identity["shard"]
+                self.recorder.record(
+                    CLUSTER, "info", scenario.trigger.situation, shard=shard, note=scenario.observation
+                )
+        finally:
+            execution.leave()
+            await execution.client.close()
+
+    def _start_trial(self, probe: Scenario, failover: Failover, shard: int) -> asyncio.Task[None] | None:
+        """A probe that has found a violation is not repeated. Its result is final, and may take a minute to reach."""
+        if probe.name in self._violated:
+            return None
+        trial = Trial(self._stage, probe, len(self._trials) + 1, failover, shard)
+
+        async def run() -> None:
+            limit = asyncio.timeout(TRIAL_TIMEOUT_S)
+            try:
+                async with limit:
+                    await trial.start()
+                    await probe.function(trial)
+            except TimeoutError:
+                if limit.expired():
+                    raise Unfinished(f"did not end within {TRIAL_TIMEOUT_S:g} s") from None
+                raise
+
+        self._trials.append(self._stage.start(self._execute(probe, trial, run), probe.name))
+        return self._trials[-1]
+
+    def _repeat_background_probes(self, turn: int) -> None:
+        """Start each one whose last trial has ended, in a random shard."""
+        rng = Random(f"{self._stage.seed}/{turn}")
+        for probe in (probe for probe in self._scenarios if isinstance(probe.trigger, InBackground)):
+            if last := self._background_trials.get(probe):
+                if not last.done():
+                    continue
+                last.result()
+            shard = rng.randint(1, self._stage.shards)
+            self._background_trials[probe] = self._start_trial(probe, Failover("", [shard]), shard)
+
+    def _start_journey(self, scenario: Scenario, prefix: str) -> None:
+        journey = Journey(self._course, scenario.function.__name__, prefix)
+
+        async def run() -> None:
+            self.recorder.record_probe("invoke", scenario.name, **journey.identity)
+            await journey.client.start()
+            await run_beside(scenario.function(journey), supervise(journey, lambda: scenario.name in self._violated))
+
+        self._journeys[journey] = self._stage.start(self._execute(scenario, journey, run), prefix)
+
+    def _notice_fault(self, event: Event) -> None:
+        if (event.type, event.f) == ("ok", "healed"):  # The journeys then end while the workloads read their data back.
+            self._course.healed.set()
+        elif injected_faults([event]):
+            self._course.has_had_fault = True
+            for journey in self._journeys:
+                journey.announce_disruption()
+
+    async def open(self) -> None:
+        """Start the journeys, and wait until they have prepared their data."""
+        numbers: Counter[str] = Counter()
+        for scenario in (scenario for scenario in self._scenarios if scenario.is_journey):
+            if not numbers:
+                await self._stage.start(self._course.steady.start(), "steady client")
+            service = scenario.guarantee.service
+            numbers[service] += 1
+            self._start_journey(scenario, f"journey-{service}{numbers[service]}")
+        for journey in self._journeys:
+            await journey.prepared.wait()
+
+    async def run(self) -> None:
+        self._course.begun.set()
+        for turn in itertools.count():
+            if not self.quiet:
+                self._repeat_background_probes(turn)
+            if await self.wait_for_stop(self._stage.background_pause_s):
+                break
+        if self.failovers is not None:
+            self.failovers.release()
+
+    async def become_idle(self) -> bool:
+        """Disconnect the journeys too, because their heartbeats and long polls would keep the services awake."""
+        self.quiet = True
+        for journey in self._journeys:
+            journey.link.cut()
+        for trial in self._trials:
+            await asyncio.shield(trial)
+        return False  # The scenarios alone are no idle service.
+
+    async def read_back(self) -> None:
+        self._course.healed.set()
+        await run_together([*self._trials, *self._journeys.values()])
+
+    async def read_back_unhealed(self) -> None:
+        """Only the probes can end. A journey would blame its call for the silence of a shard."""
+        await run_together(self._trials)
+
+    async def close(self) -> None:
+        tasks = [*self._trials, *self._journeys.values()]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        await self._course.steady.close()

@@ -1,0 +1,18 @@
+"""How the harness checks blobs."""
+
+from tenfold.chaos.selftest.sequences.guarantee import transparency
+from tenfold.chaos.selftest.service import Service
+from tenfold.chaos.selftest.services.blob.journeys import JOURNEYS
+from tenfold.chaos.selftest.services.blob.probes import PROBES
+
+SERVICE = Service(
+    "blob",
+    other_workloads=("s3",),
+    scenarios=(*PROBES, *JOURNEYS),
+    transparency=transparency("blob", "buckets", bug="applies-twice"),
+    overlaps={
+        "durable": "linearizable whole listed repaired collected",
+        "linearizable": "whole conditional",
+    },
+    unobservable=("repaired", "collected", "redundant"),
+)

@@ -1,0 +1,20 @@
+"""How the harness checks the cache."""
+
+from tenfold.chaos.selftest.sequences.guarantee import transparency
+from tenfold.chaos.selftest.service import Service
+from tenfold.chaos.selftest.services.cache.journeys import JOURNEYS
+from tenfold.chaos.selftest.services.cache.native_probes import NATIVE_PROBES
+from tenfold.chaos.selftest.services.cache.probes import PROBES
+
+SERVICE = Service(
+    "cache",
+    other_workloads=("redis", "jobs"),
+    scenarios=(*PROBES, *NATIVE_PROBES, *JOURNEYS),
+    transparency=transparency("cache", "Redis keys, apart from the documented losses,", bug="cache-misses-the-store"),
+    overlaps={
+        "durable": "linearizable current retry-safe",
+        "linearizable": "current applied-once retry-safe",
+        "current": "invalidated load-current retry-safe",
+        "coherent": "invalidated writes-back",
+    },
+)

@@ -1,0 +1,18 @@
+"""How the harness checks keys."""
+
+from tenfold.chaos.selftest.sequences.guarantee import transparency
+from tenfold.chaos.selftest.service import Service
+from tenfold.chaos.selftest.services.kv.journeys import JOURNEYS
+from tenfold.chaos.selftest.services.kv.probes import PROBES
+
+SERVICE = Service(
+    "kv",
+    other_workloads=(),
+    scenarios=(*PROBES, *JOURNEYS),
+    transparency=transparency("kv", "keys", bug="applies-twice"),
+    overlaps={
+        "durable": "linearizable atomic expires swept",
+        "linearizable": "lease-reads applied-once",
+        "swept": "expires watched",
+    },
+)

@@ -1,0 +1,17 @@
+"""How the harness checks locks."""
+
+from tenfold.chaos.selftest.sequences.guarantee import transparency
+from tenfold.chaos.selftest.service import Service
+from tenfold.chaos.selftest.services.lock.journeys import JOURNEYS
+
+SERVICE = Service(
+    "lock",
+    other_workloads=(),
+    scenarios=JOURNEYS,
+    transparency=transparency("lock", "locks", bug="applies-twice"),
+    overlaps={
+        "failover": "exclusive expires never-early renewed fair delay released",
+        "never-early": "renewed exclusive",
+        "exclusive": "fenced",
+    },
+)

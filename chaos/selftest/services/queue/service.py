@@ -1,0 +1,20 @@
+"""How the harness checks queues."""
+
+from tenfold.chaos.selftest.sequences.guarantee import transparency
+from tenfold.chaos.selftest.service import Service
+from tenfold.chaos.selftest.services.queue.journeys import JOURNEYS
+from tenfold.chaos.selftest.services.queue.probes import PROBES
+
+SERVICE = Service(
+    "queue",
+    other_workloads=("sqs",),
+    scenarios=(*PROBES, *JOURNEYS),
+    transparency=transparency("queue", "queues", bug="queues-keep-ids-in-memory"),
+    overlaps={
+        "durable": "dead-letters moved-once redelivered delayed retention",
+        "not-repeated": "sent-once moved-once",
+        "exclusive": "in-flight redelivered result-once",
+        "in-flight": "redelivered",
+        "dead-letters": "moved-once",
+    },
+)

@@ -1,0 +1,50 @@
+"""Which probes run again in a later failover."""
+
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from tenfold.chaos.nemesis.failover import Failover
+from tenfold.chaos.selftest.scenarios import trial
+from tenfold.chaos.selftest.scenarios.runner import ScenarioRunner
+from tenfold.chaos.selftest.scenarios.scenario import NoOccasion, OnFailover, Scenario, Violated
+from tenfold.chaos.selftest.services.queue.probes import REDELIVERED
+from tests.chaos.selftest.scenarios.stages import mock_stage
+
+
+@pytest.fixture(autouse=True)
+def unrecorded_calls(monkeypatch):
+    monkeypatch.setattr(trial, "CallRecorder", Mock())
+
+
+@pytest.mark.parametrize(("error", "trials"), [(None, 3), (NoOccasion("too late"), 3), (Violated("lost"), 1)])
+async def test_a_probe_is_repeated_until_it_finds_a_violation(error, trials):
+    function = AsyncMock(side_effect=error)
+    runner = ScenarioRunner(mock_stage(), [Scenario(REDELIVERED, function)])
+    for _ in range(3):
+        await runner.failovers.prepare(Failover("n1", [1]))
+        await runner.read_back()
+    assert function.await_count == trials
+
+
+async def test_a_repeated_failover_runs_only_the_probes_that_missed_their_occasion():
+    timely = Scenario(REDELIVERED, AsyncMock(), trigger=OnFailover(needs_unconfirmed_writes=True))
+    late = Scenario(REDELIVERED, AsyncMock(side_effect=[NoOccasion("too late"), None]))
+    probes = ScenarioRunner(mock_stage(), [timely, late]).failovers
+    for has_missed in (True, False):
+        await probes.prepare(Failover("n1", [1]))
+        assert await probes.have_missed(is_pause=True) == has_missed and not probes.wants_unconfirmed_writes
+    assert (timely.function.await_count, late.function.await_count) == (1, 2)
+
+
+@pytest.mark.parametrize(
+    ("need", "obstacle"),
+    [
+        ({"needs_true_clocks": True}, {"has_clock_faults": True}),
+        ({"needs_processes": "Files."}, {"is_simulated": True}),
+    ],
+)
+def test_a_scenario_runs_only_on_a_stage_that_meets_its_needs(need, obstacle):
+    probes = [Scenario(REDELIVERED, AsyncMock(), **need)]
+    assert ScenarioRunner(mock_stage(), probes).failovers is not None
+    assert ScenarioRunner(mock_stage(**obstacle), probes).failovers is None
