@@ -98,9 +98,9 @@ class Journey:
     def circumstances(self, violation: Violated) -> dict[str, Json]:
         return {"occurred_ns": violation.since_ns, "result": self.link.cuts_since(violation.since_ns)}
 
-    def leave(self) -> None:
-        """Stop holding up the first fault."""
-        self.prepared.set()
+    async def close(self) -> None:
+        self.prepared.set()  # One that has failed to prepare must not hold up the first fault.
+        await self.client.close()
 
     def name_in(self, shard: int, label: str) -> str:
         """Return a name whose hash tag selects a shard. Numbers beyond the last shard start again at the first."""

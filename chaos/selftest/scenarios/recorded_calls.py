@@ -8,19 +8,16 @@ invocation, and the result in the completion. The calls of a trial may overlap.
 from __future__ import annotations
 
 import asyncio
-import inspect
 import itertools
 import re
 import reprlib
-from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable
-from contextvars import ContextVar
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from functools import partial
 from typing import Any, TypeVar
 
 from tenfold.chaos.selftest.history import PROBE, Event, Operation, Recorder
-from tenfold.chaos.selftest.workloads.generic.redis_pool import redis_pool
+from tenfold.chaos.selftest.tap.calls import TappedCall, follow_calls
 from tenfold.client.cache.connection import Connection, RedisCommand, RedisReply
-from tenfold.client.client import Client
 from tenfold.cluster.errors import TenfoldError
 
 R = TypeVar("R")
@@ -28,33 +25,61 @@ R = TypeVar("R")
 SHOWN_CHARACTERS_MAX = 200
 SHOWN_ELEMENTS_MAX = 1000
 WITNESS_CALLS_MAX = 8
+ADDRESS = re.compile(" at 0x[0-9a-f]+")
+"""The place of an object in memory would keep a simulated seed from repeating its history."""
 
 
 class CallRecorder:
-    """Records the calls of the trial with this number."""
+    """The `CallListener` of the trial with this number."""
 
     def __init__(self, recorder: Recorder, trial: int) -> None:
-        self.trial = trial
         self._record = partial(recorder.record, PROBE, trial=trial)
         self._numbers = itertools.count(1)
-        self._is_inside_call = ContextVar("is_inside_call", default=False)
         self._formatter = reprlib.Repr()
         self._formatter.maxstring = self._formatter.maxother = SHOWN_CHARACTERS_MAX
         self._formatter.maxlist = SHOWN_ELEMENTS_MAX
 
-    def attach(self, client: Client, service: str) -> None:
-        """Record the public coroutine methods of `client.kv` and of `service`, and the cache's Redis commands."""
-        for name in {"kv", service}:
-            facade = getattr(client, name)
-            for method, _ in inspect.getmembers(type(facade), inspect.iscoroutinefunction):
-                if not method.startswith("_"):
-                    setattr(facade, method, partial(self.call, f"{name}.{method}", getattr(facade, method)))
-        if service == "cache":
-            pool: Any = redis_pool(client)
-            pool.connect = partial(self._connect, pool.connect)
+    def follow(self, target: R, name: str = "") -> R:
+        """Return a stand-in that records the calls of a client, or under `name` those of another object."""
+        return follow_calls(target, self, "", name)
 
-    async def _connect(self, connect: Callable[..., Awaitable[Connection]], *arguments: object) -> Connection:
-        """Recording begins after the login, so no password reaches the history."""
+    def _show(self, value: object) -> str:
+        return ADDRESS.sub("", self._formatter.repr(value))
+
+    def show_arguments(self, positional: Iterable[object], keywords: Mapping[str, object]) -> str:
+        named = (f"{name}={self._show(value)}" for name, value in keywords.items())
+        return ", ".join([*map(self._show, positional), *named])
+
+    def keep(self, call: TappedCall) -> str:
+        return ""
+
+    def awaited(self, call: TappedCall, request: Awaitable[R]) -> tuple[str, Awaitable[R]]:
+        return "", self.record(call, request)
+
+    def iterated(self, call: TappedCall, items: AsyncIterator[R]) -> AsyncIterator[R]:
+        return _Iteration(partial(self.record, call), items)
+
+    async def record(self, call: TappedCall, request: Awaitable[R]) -> R:
+        key, *others = call.positional or [""]
+        record = partial(self._record, f=call.name, call=next(self._numbers))
+        shown_key = key if isinstance(key, str) else self._show(key)
+        record("invoke", key=shown_key, value=self.show_arguments(others, call.keywords))
+        try:
+            result = await request
+        except StopAsyncIteration:
+            record("ok", value="None")
+            raise
+        except TenfoldError as error:
+            record("fail" if error.definite else "info", error=error.code.name, note=error.message)
+            raise
+        except (Exception, asyncio.CancelledError) as error:
+            record("info", error=type(error).__name__)
+            raise
+        record("ok", value=self._show(result))
+        return result
+
+    async def connect(self, connect: Callable[..., Awaitable[Connection]], *arguments: object) -> Connection:
+        """Open a Redis connection, and record its commands. That begins after the login, which has a password."""
         connection = await connect(*arguments)
         execute = connection.execute
 
@@ -63,39 +88,25 @@ class CallRecorder:
                 " ".join(word.decode() if isinstance(word, bytes) else str(word) for word in words)
                 for words in commands
             ]
-            return await self.call("cache.execute", lambda _: execute(*commands, can_retry=can_retry), "; ".join(lines))
+            call = TappedCall("", "cache.execute", ("; ".join(lines),))
+            return await self.record(call, execute(*commands, can_retry=can_retry))
 
         connection.execute = execute_recorded  # type: ignore[method-assign]  # Only this trial uses the connection.
         return connection
 
-    async def call(self, f: str, function: Callable[..., Awaitable[R]], /, *arguments: object, **keywords: object) -> R:
-        """Make a call, and record it unless it is a part of another."""
-        if self._is_inside_call.get():
-            return await function(*arguments, **keywords)
-        show = self._formatter.repr
-        key, *others = arguments or [""]
-        shown = [*map(show, others), *(f"{name}={show(value)}" for name, value in keywords.items())]
-        record = partial(self._record, f=f, call=next(self._numbers))
-        record("invoke", key=key if isinstance(key, str) else show(key), value=", ".join(shown))
-        outside = self._is_inside_call.set(True)
-        try:
-            result = await function(*arguments, **keywords)
-        except TenfoldError as error:
-            record("fail" if error.definite else "info", error=error.code.name, note=error.message)
-            raise
-        except (Exception, asyncio.CancelledError) as error:
-            record("info", error=type(error).__name__)
-            raise
-        finally:
-            self._is_inside_call.reset(outside)
-        record("ok", value=show(result))
-        return result
 
-    async def iterate(self, f: str, key: str, items: AsyncIterable[R]) -> AsyncIterator[R]:
-        """Yield the items of a scan or a watch, and record the wait for each as a call. The last one returns None."""
-        iterator = aiter(items)
-        while (item := await self.call(f, lambda _: anext(iterator, None), key)) is not None:
-            yield item
+class _Iteration(AsyncIterator[Any]):
+    """Records the wait for each item of a scan or a watch as a call. The last one returns None."""
+
+    def __init__(self, record: Callable[[Awaitable[Any]], Awaitable[Any]], items: Any) -> None:
+        self._record = record
+        self._items = items
+
+    def __anext__(self) -> Awaitable[Any]:
+        return self._record(anext(self._items))
+
+    async def aclose(self) -> None:
+        await self._items.aclose()
 
 
 def calls_before(failure: Event, events: Iterable[Event]) -> list[Operation]:

@@ -79,8 +79,7 @@ class ScenarioRunner(BaseWorkload):
                     CLUSTER, "info", scenario.trigger.situation, shard=shard, note=scenario.observation
                 )
         finally:
-            execution.leave()
-            await execution.client.close()
+            await execution.close()
 
     def _start_trial(self, probe: Scenario, failover: Failover, shard: int) -> asyncio.Task[None] | None:
         """A probe that has found a violation is not repeated. Its result is final, and may take a minute to reach."""

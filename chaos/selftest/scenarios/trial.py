@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from copy import deepcopy
+from functools import partial
 from random import Random
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from tenfold.chaos.nemesis.failover import STEP_TIMEOUT_S, Failover
 from tenfold.chaos.selftest.history import Json
@@ -16,7 +17,7 @@ from tenfold.chaos.selftest.scenarios.recorded_calls import CallRecorder
 from tenfold.chaos.selftest.scenarios.scenario import NoOccasion, OnFailover, Scenario, Violated
 from tenfold.chaos.selftest.scenarios.stage import Stage
 from tenfold.chaos.selftest.tap.connections import Interceptor, Tap, TappedChannel, send_call
-from tenfold.client.kv.results import KvItem
+from tenfold.chaos.selftest.workloads.generic.redis_pool import redis_pool
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ports import Channel, ChannelBroken
 from tenfold.cluster.wire.channel import GrpcChannel
@@ -37,16 +38,16 @@ class Trial:
 
     def __init__(self, stage: Stage, probe: Scenario, number: int, failover: Failover, shard: int) -> None:
         self.stage = stage
-        self.client = stage.new_client(CALL_DEADLINE_S)
+        self.unrecorded_client = stage.new_client(CALL_DEADLINE_S)
         self.calls = CallRecorder(stage.recorder, number)
-        """Records the client's coroutine methods by itself. Iterations and other calls must be made through it."""
+        self.client = self.calls.follow(self.unrecorded_client)
+        """Its calls are recorded, and so are the commands on the connections of its `redis_pool`."""
         self.now_s = stage.now_s
         self.identity: dict[str, Json] = {"shard": shard, "trial": number}
         needs = probe.trigger if isinstance(probe.trigger, OnFailover) else OnFailover()
         self.asks_deposed = asks_deposed = failover.is_pause and (needs.asks_deposed or needs.may_ask_deposed)
         prefix = f"probe-{stage.seed}-{number - 1}"
         self.rng = Random(prefix)
-        self._service = probe.guarantee.service
         self._failover = failover
         self._shard = shard
         self._names = (f"{prefix}-{number}" for number in itertools.count(1))
@@ -54,14 +55,15 @@ class Trial:
         self._asked = failover.asked.expect() if asks_deposed else asyncio.Event()
         self._answered = failover.answered.expect() if asks_deposed else asyncio.Event()
         self._has_asked_too_late = False
-        self._tap = Tap(self.client)
+        self._tap = Tap(self.unrecorded_client)
 
     def __str__(self) -> str:
         return "the probe"
 
     async def start(self) -> None:
-        await self.client.start()
-        self.calls.attach(self.client, self._service)
+        await self.unrecorded_client.start()
+        pool: Any = redis_pool(self.client)
+        pool.connect = partial(self.calls.connect, pool.connect)
 
     def circumstances(self, violation: Violated) -> dict[str, Json]:
         """The recorded calls show them."""
@@ -71,9 +73,6 @@ class Trial:
         """Return an unused name that belongs to the trial's shard: as a key, or according to `shard_of`."""
         shard_of = shard_of or (lambda name: self.client._router.shard_of(name.encode()))
         return next(name for name in self._names if shard_of(name) == self._shard)
-
-    def scan(self, prefix: str) -> AsyncIterator[KvItem]:
-        return self.calls.iterate("kv.scan", prefix, self.client.kv.scan(prefix=prefix))
 
     async def own_addresses(self, protocol: str) -> dict[str, str]:
         """Return the address at which each running node alone serves a protocol. Raises NoOccasion."""
@@ -222,6 +221,10 @@ class Trial:
             return await work
         finally:
             self._tap.interceptor = None
+
+    async def close(self) -> None:
+        self.leave()
+        await self.unrecorded_client.close()
 
     def leave(self) -> None:
         """Stop holding up the fault."""

@@ -1,19 +1,16 @@
-"""Records the calls that a sequence makes on the cluster, as Python statements.
-
-A table calls a *stand-in* for the client, which passes everything on. A statement is logged when its call is awaited,
-iterated or entered, so calls that only compute something locally leave no trace.
-"""
+"""Writes the calls that a sequence makes on the cluster as Python statements. `tap/calls.py` reports them."""
 
 from __future__ import annotations
 
 import itertools
 import re
-from collections.abc import AsyncIterator, Awaitable, Generator, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar
 
 from tenfold.chaos.selftest.sequences.python_source import PythonSource
 from tenfold.chaos.selftest.sequences.steps import Program
+from tenfold.chaos.selftest.tap.calls import TappedCall, follow_calls
 from tenfold.client.blob.state import Object
 from tenfold.client.lock.held import Held
 from tenfold.client.queue import Message
@@ -21,10 +18,8 @@ from tenfold.cluster.errors import TenfoldError
 
 T = TypeVar("T")
 
-SERVICES = ("kv", "lock", "queue", "stream", "blob", "cache", "txn")
 RECEIPTS = (Message, Held, Object)
 """Later calls take these results as arguments, and no other cluster would accept a copy."""
-LAZY_PROTOCOLS = ("__await__", "__aiter__", "__aenter__")
 VARIABLE = re.compile(r"\bresult\d+\b")
 
 
@@ -57,7 +52,20 @@ class CallLog:
         """Return a stand-in that logs the calls of an object. An earlier result needs no `expression`."""
         if not self._is_enabled:
             return target
-        return cast(T, _StandIn(self, target, expression or self.source.expression(target)))
+        return follow_calls(target, self, expression or self.source.expression(target))
+
+    def show_arguments(self, positional: Iterable[object], keywords: Mapping[str, object]) -> str:
+        return self.source.arguments(positional, keywords)
+
+    def keep(self, call: TappedCall) -> str:
+        return self.add(call.expression).variable
+
+    def awaited(self, call: TappedCall, request: Awaitable[T]) -> tuple[str, Awaitable[T]]:
+        statement = self.add(call.expression)
+        return statement.variable, self._complete(statement, request)
+
+    def iterated(self, call: TappedCall, items: AsyncIterator[T]) -> AsyncIterator[T]:
+        return _Iteration(self, items, call.expression)
 
     def add_call(
         self, function: str, positional: Iterable[object], keywords: Mapping[str, object], *, set_up: Iterable[str]
@@ -72,7 +80,7 @@ class CallLog:
         self._current.append(statement)
         return statement
 
-    async def complete(self, statement: Statement, call: Awaitable[T]) -> T:
+    async def _complete(self, statement: Statement, call: Awaitable[T]) -> T:
         try:
             result = await call
         except TenfoldError:
@@ -127,46 +135,3 @@ class _Iteration(AsyncIterator[Any]):
         self._count += 1
         statement.expression = f"[await anext(items) for items in [aiter({self._expression})] * {self._count}]"
         return item
-
-
-class _StandIn:
-    """Behaves like `target`, which `expression` gives in the program."""
-
-    def __init__(self, log: CallLog, target: Any, expression: str) -> None:
-        self.__log = log
-        self.__target = target
-        self.__expression = expression
-
-    def __getattr__(self, name: str) -> Any:
-        member = getattr(self.__target, name)
-        is_followed = name in SERVICES or callable(member)
-        return _StandIn(self.__log, member, f"{self.__expression}.{name}") if is_followed else member
-
-    def __call__(self, *positional: object, **keywords: object) -> Any:
-        log = self.__log
-        expression = f"{self.__expression}({log.source.arguments(positional, keywords)})"
-        result = self.__target(*positional, **keywords)
-        if any(hasattr(result, protocol) for protocol in LAZY_PROTOCOLS):
-            return _StandIn(log, result, expression)
-        if self.__expression.endswith(".seek"):  # It sends no request, but changes the next one.
-            log.add(expression)
-        return result
-
-    def __await__(self) -> Generator[Any, None, Any]:
-        return self.__log.complete(self.__log.add(f"await {self.__expression}"), self.__target).__await__()
-
-    def __aiter__(self) -> AsyncIterator[Any]:
-        return _Iteration(self.__log, aiter(self.__target), self.__expression)
-
-    def __anext__(self) -> Awaitable[Any]:
-        return self.__log.complete(self.__log.add(f"await anext({self.__expression})"), anext(self.__target))
-
-    async def __aenter__(self) -> Any:
-        log = self.__log
-        self.__expression = log.add(self.__expression).variable
-        entering = log.add(f"await {self.__expression}.__aenter__()")
-        return _StandIn(log, await log.complete(entering, self.__target.__aenter__()), entering.variable)
-
-    async def __aexit__(self, *exception: object) -> Any:
-        leaving = self.__log.add(f"await {self.__expression}.__aexit__(None, None, None)")
-        return await self.__log.complete(leaving, self.__target.__aexit__(*exception))

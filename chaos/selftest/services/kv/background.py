@@ -57,7 +57,9 @@ async def sweep_keys(trial: Trial) -> None:
     except Compacted:
         raise NoOccasion("the watch fell behind the change feed") from None
     expect(sorted(expired), doomed, "the list of keys whose expiry was reported")
-    expect([item.key.decode() async for item in trial.scan(tag)], [kept, marker], f"the list of keys left under {tag}")
+    expect(
+        [item.key.decode() async for item in kv.scan(prefix=tag)], [kept, marker], f"the list of keys left under {tag}"
+    )
 
 
 BACKGROUND_PROBES = (

@@ -138,8 +138,8 @@ async def write_pairs(trial: Trial) -> None:
         await kv.transaction([is_absent], pair(name))
 
     await steps.write_through_failover(trial, [write_in_transaction, lambda name: kv.batch(pair(name))])
-    first_halves = {item.value async for item in trial.scan(f"{prefix}a/")}
-    second_halves = {item.value async for item in trial.scan(f"{prefix}b/")}
+    first_halves = {item.value async for item in kv.scan(prefix=f"{prefix}a/")}
+    second_halves = {item.value async for item in kv.scan(prefix=f"{prefix}b/")}
     expect(len(first_halves ^ second_halves), 0, f"the number of half-written pairs under {prefix}")
 
 
@@ -178,7 +178,7 @@ async def _compare_watches(trial: Trial) -> None:
         events: list[WatchEvent] = []
 
         async def collect() -> None:
-            async for event in trial.calls.iterate("kv.watch", key, watch):
+            async for event in watch:
                 events.append(event)
 
         async def has_caught_up() -> bool:

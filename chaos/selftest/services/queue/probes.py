@@ -158,7 +158,9 @@ async def acknowledge_with_results(trial: Trial) -> None:
     expect(was_accepted, True, f"the result of a retried acknowledgement in {queue}")
     expect(await finish(outdated, "late"), False, f"the result of a late acknowledgement in {queue}")
     expect(await _receive_all(trial, results), ["timely"], f"the content of {results}")
-    expect([item.value async for item in trial.scan(tag)], [b"timely"], f"the list of values under {tag}")
+    expect(
+        [item.value async for item in trial.client.kv.scan(prefix=tag)], [b"timely"], f"the list of values under {tag}"
+    )
 
 
 async def order_by_priority(trial: Trial) -> None:

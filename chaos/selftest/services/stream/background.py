@@ -52,7 +52,7 @@ def _new_name(trial: Trial) -> str:
 
 
 async def _produce(trial: Trial, topic: str, value: bytes | None, key: str | None = None) -> int:
-    return (await trial.calls.call("stream.produce", trial.client.stream.produce, topic, value, key=key)).offset
+    return (await trial.client.stream.produce(topic, value, key=key)).offset
 
 
 async def _has_only(trial: Trial, topic: str, required: Contents) -> bool:

@@ -70,8 +70,7 @@ async def _new_topic(trial: Trial) -> str:
 async def _produce(trial: Trial, topic: str, numbers: Iterable[int]) -> None:
     positions = []
     for number in numbers:
-        sending = trial.calls.call("stream.produce", trial.client.stream.produce, topic, str(number), key="key")
-        positions.append(asyncio.ensure_future(sending))
+        positions.append(asyncio.ensure_future(trial.client.stream.produce(topic, str(number), key="key")))
         await asyncio.sleep(0.005)  # so that the records form several batches
     await asyncio.gather(*positions)
 
@@ -80,7 +79,7 @@ async def _first_offset(trial: Trial, topic: str, group: str) -> int:
     """Return the offset at which a new member of the group starts. A further record ensures that there is one."""
     await _produce(trial, topic, [RECORDS])
     async with aclosing(aiter(trial.client.stream.consume(topic, group=group))) as records:
-        return (await trial.calls.call("stream.consume", lambda _: anext(records), topic)).offset
+        return (await anext(records)).offset
 
 
 async def _read_all(trial: Trial, topic: str) -> list[str]:
@@ -94,7 +93,7 @@ async def _read_all(trial: Trial, topic: str) -> list[str]:
 
 async def produce_to_doomed_leader(trial: Trial) -> None:
     topic = await _new_topic(trial)
-    produce = partial(trial.calls.call, "stream.produce", trial.client.stream.produce, topic)
+    produce = partial(trial.client.stream.produce, topic)
     accepted = await steps.write_through_failover(trial, [produce])
     steps.require_all(accepted, set(await _read_all(trial, topic)))
 
@@ -124,18 +123,14 @@ async def append_twice(trial: Trial) -> None:
 
 async def resume_group(trial: Trial) -> None:
     """The offset is committed by hand, because `consume` does not report whether its last commit succeeded."""
-    groups = GroupStoreClient(trial.client.txn)
+    groups = trial.calls.follow(GroupStoreClient(trial.unrecorded_client.txn), "stream.group")
     topic = await _new_topic(trial)
     group = trial.new_name()
     topics = [GroupTopic(topic=topic, partitions=1)]
-    assignment = await trial.calls.call(
-        "stream.group", groups.do, group, kind=GroupOp.BEAT, member="first", silent_ms=1000, topics=topics
-    )
+    assignment = await groups.do(group, kind=GroupOp.BEAT, member="first", silent_ms=1000, topics=topics)
     for part in assignment.parts:
         part.offset = RECORDS // 2
-    commit = await trial.calls.call(
-        "stream.group", groups.do, group, kind=GroupOp.COMMIT, member="first", parts=assignment.parts
-    )
+    commit = await groups.do(group, kind=GroupOp.COMMIT, member="first", parts=assignment.parts)
     if commit.lost or not assignment.parts:
         raise NoOccasion("the member did not own its partition")
     await trial.fail_over()
@@ -146,8 +141,8 @@ async def leave_record_unfinished(trial: Trial) -> None:
     topic = await _new_topic(trial)
     group = trial.new_name()
     async with aclosing(aiter(trial.client.stream.consume(topic, group=group, silence=SESSION_TIMEOUT_S))) as records:
-        await trial.calls.call("stream.consume", lambda _: anext(records), topic)
-        unfinished = await trial.calls.call("stream.consume", lambda _: anext(records), topic)
+        await anext(records)
+        unfinished = await anext(records)
         await trial.fail_over()
     offset = await _first_offset(trial, topic, group)
     if offset > unfinished.offset:
@@ -164,8 +159,8 @@ async def continue_windows(trial: Trial) -> None:
         by_count = stream.count_windows(topic, RECORDS - 1, count(), group=count_group, idle=IDLE_S)
         await asyncio.gather(by_time, by_count)
         return [
-            sum([window.value async for window in trial.calls.iterate("stream.windows", topic, by_time.results())]),
-            sum([window.value async for window in trial.calls.iterate("stream.windows", topic, by_count.results())]),
+            sum([window.value async for window in by_time.results()]),
+            sum([window.value async for window in by_count.results()]),
         ]
 
     await count_records()

@@ -18,11 +18,13 @@ class Keys:
             raise TenfoldError(Code.DEADLINE_EXCEEDED)
         return 7
 
+    async def scan(self, prefix):
+        yield object()
+
 
 class Client:
     def __init__(self, recorder, trial):
-        self.kv = Keys()
-        CallRecorder(recorder, trial).attach(self, "kv")
+        self.kv = CallRecorder(recorder, trial).follow(Keys(), "kv")
 
 
 async def test_a_violation_comes_with_the_calls_that_show_it(tmp_path):
@@ -41,3 +43,10 @@ async def test_a_violation_comes_with_the_calls_that_show_it(tmp_path):
     (witness,) = check_history(history, path).witnesses()
     shown = [call.f + call.value for call in witness.operations]
     assert shown == ["kv.put('new') returned 7", "kv.get() returned b'old'"]
+
+
+async def test_each_item_of_an_iteration_is_a_call_that_shows_no_address(tmp_path):
+    with Recorder(tmp_path / "history", make_header(1, {}, {})) as recorder:
+        assert len([item async for item in Client(recorder, 1).kv.scan(prefix="a")]) == 1
+    shown = [(event.f, event.value) for event in read_history(tmp_path / "history").probes]
+    assert shown == [("kv.scan", value) for value in ("prefix='a'", "<object object>", "prefix='a'", "None")]

@@ -1,20 +1,14 @@
 """Which probes run again in a later failover."""
 
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock
 
 import pytest
 
 from tenfold.chaos.nemesis.failover import Failover
-from tenfold.chaos.selftest.scenarios import trial
 from tenfold.chaos.selftest.scenarios.runner import ScenarioRunner
 from tenfold.chaos.selftest.scenarios.scenario import NoOccasion, OnFailover, Scenario, Violated
 from tenfold.chaos.selftest.services.queue.probes import REDELIVERED
 from tests.chaos.selftest.scenarios.stages import mock_stage
-
-
-@pytest.fixture(autouse=True)
-def unrecorded_calls(monkeypatch):
-    monkeypatch.setattr(trial, "CallRecorder", Mock())
 
 
 @pytest.mark.parametrize(("error", "trials"), [(None, 3), (NoOccasion("too late"), 3), (Violated("lost"), 1)])

@@ -24,18 +24,14 @@ async def test_only_a_compacted_feed_excuses_a_watch(code, outcome):
 async def test_a_resumed_watch_must_not_skip_changes_silently(skipped):
     changes = [("put", b"2"), ("delete", b""), ("put", b"3"), ("expire", b""), ("put", b"name")]
 
-    async def iterate(f, key, watch):
-        for change, value in watch.changes:
-            yield SimpleNamespace(change=change, value=value)
-
     @asynccontextmanager
     async def watch(key, token=None):
-        opened = MagicMock(changes=changes[skipped if token else 0 :])
-        opened.__aiter__.return_value = [SimpleNamespace(token="token")]
+        events = [SimpleNamespace(change=change, value=value, token="token") for change, value in changes]
+        opened = MagicMock()
+        opened.__aiter__.return_value = events[skipped if token else 0 :]
         yield opened
 
     trial = MagicMock(new_name=lambda: "name", fail_over=AsyncMock())
-    trial.calls.iterate = iterate
     trial.client.kv = SimpleNamespace(
         watch=watch, put=AsyncMock(), delete=AsyncMock(), get=AsyncMock(return_value=None)
     )
