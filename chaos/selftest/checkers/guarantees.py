@@ -49,7 +49,7 @@ class Assessment(msgspec.Struct, frozen=True):
     """What was observed, the first violation, the open question, or how to bring the occasion about."""
 
 
-class Violation(Protocol):
+class _Witness(Protocol):
     """The part of a `Witness` that an assessment needs."""
 
     @property
@@ -85,7 +85,7 @@ class Guarantee(NamedTuple):
         return f"{self.service or workload}-{self.name}"
 
     def assess(
-        self, occasions: int, evidence: str, violations: Iterable[Violation] = (), undecided: Sequence[str] = ()
+        self, occasions: int, evidence: str, violations: Iterable[_Witness] = (), undecided: Sequence[str] = ()
     ) -> Assessment:
         """Return the result of this guarantee.
 

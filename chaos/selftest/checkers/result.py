@@ -71,6 +71,10 @@ class Witness(NamedTuple):
     """All calls that led to it, as Python. The story is then an excerpt of this program."""
     workers: frozenset[str] = frozenset()
     """The worker processes, such as `holder-3`, whose faults belong in its explanation."""
+    invariant: str = ""
+    """The rule that was broken, if a guarantee consists of several."""
+    subject: str = ""
+    """The object that it concerns, such as a lock, if a report needs to know that."""
 
     def with_prefix(self, prefix: str) -> Witness:
         return self._replace(text=f"{prefix}: {self.text}")

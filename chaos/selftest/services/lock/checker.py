@@ -40,7 +40,7 @@ from tenfold.chaos.selftest.services.lock.guarantees import FENCED, GUARANTEE_OF
 from tenfold.chaos.selftest.services.lock.holds import HOLDER_FAULTS, Invariant, is_unanswered_end
 from tenfold.chaos.selftest.services.lock.pictures.page import draw_locks
 from tenfold.chaos.selftest.services.lock.pictures.report import DelayQuantiles, expiry_section
-from tenfold.chaos.selftest.services.lock.pictures.story import to_witness
+from tenfold.chaos.selftest.services.lock.pictures.story import explain
 from tenfold.chaos.selftest.workloads.generic.clients import BACKGROUND_OPERATIONS
 from tenfold.cluster.renamed import standard_fault_name
 
@@ -99,8 +99,7 @@ def check_history(history: History, path: Path, *, has_feed: bool = True) -> Che
     register_operations = [operation for operation in operations if operation.f in ("put", "get")]
     registers = check_registers(History(history.header, register_operations, history.faults, history.end_ns), path)
 
-    # A witness is a violation together with the operations that show it.
-    witnesses = [to_witness(violation, findings.evidence, history.faults) for violation in findings.violations]
+    witnesses = [explain(violation, findings.evidence, history.faults) for violation in findings.violations]
     violations = [*(witness.text for witness in witnesses), *registers.violations]
     witnesses.sort(key=lambda witness: -len(set(witness.senders.values())))  # Stories of two holders lead the reports.
     questions = [*((Invariant.FENCE, text) for text in registers.undecided), *_undecided_reasons(findings, has_feed)]

@@ -114,18 +114,6 @@ LeaseInShard = tuple[int, int]
 """A lease and a shard."""
 
 
-class Violation(NamedTuple):
-    """A broken invariant of the lock `name`. `text` describes the proof."""
-
-    invariant: Invariant
-    name: str
-    text: str
-    operations: Sequence[Operation] = ()
-    """The operations that the text refers to. The last of them contradicts the others."""
-    seen_ns: int | None = None
-    """When a census showed the violation, which may be long after the operations."""
-
-
 class HolderChange(NamedTuple):
     """The feed reported at time `ns` that an attempt holds the lock from `log_index` on. Lease 0 means no holder."""
 

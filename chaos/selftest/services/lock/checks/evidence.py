@@ -30,12 +30,14 @@ from itertools import chain, pairwise
 
 from tenfold.chaos.base.report.clock import shown_s
 from tenfold.chaos.selftest.checkers.excuses import blame_machine
+from tenfold.chaos.selftest.checkers.result import Witness
 from tenfold.chaos.selftest.history import NEVER_NS, Event, History, Operation
 from tenfold.chaos.selftest.services.lock.clients.census import Census, Claim, read_censuses
 from tenfold.chaos.selftest.services.lock.holds import (
     CONFIRM,
     EXCLUSIVE,
     GIVE_UP_OPERATIONS,
+    INVARIANTS,
     LEASE_OPERATIONS,
     RESEND,
     SAME_SHARD_FENCES,
@@ -47,7 +49,6 @@ from tenfold.chaos.selftest.services.lock.holds import (
     LeaseInShard,
     Observation,
     Renewal,
-    Violation,
 )
 
 
@@ -61,7 +62,7 @@ class Evidence:
         self.drift = drift
         self.is_strict: bool = history.header.options.get("strict_timing", True)
         """Whether limits in real time count. They do in the simulator and up to 0.6.0, which lack the option."""
-        self.violations: list[Violation] = []
+        self.violations: list[Witness] = []
         self.undecided: list[tuple[Invariant, str]] = []
         self.censuses = read_censuses(history)
         self._reported_claims: set[tuple[Invariant, str, int, int]] = set()
@@ -103,7 +104,15 @@ class Evidence:
         self, invariant: Invariant, name: str, text: str, *operations: Operation, seen_in: Census | None = None
     ) -> None:
         """Record a violation for the lock `name`. `text` describes it, and `operations` are its proof."""
-        self.violations.append(Violation(invariant, name, text, operations, seen_in.done_ns if seen_in else None))
+        witness = Witness(
+            f"{invariant}: {name}: {text}",
+            operations,
+            INVARIANTS[invariant],
+            seen_ns=seen_in.done_ns if seen_in else None,
+            invariant=invariant,
+            subject=name,
+        )
+        self.violations.append(witness)
 
     def report_undecided(self, invariant: Invariant, text: str) -> None:
         """Record what would be a violation if the test machine had not lagged."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from tenfold.chaos.selftest.checkers.result import Witness
 from tenfold.chaos.selftest.history import History
 from tenfold.chaos.selftest.services.lock.checks import invariants
 from tenfold.chaos.selftest.services.lock.checks.census_liveness import check_liveness
@@ -22,7 +23,6 @@ from tenfold.chaos.selftest.services.lock.checks.holder_checks import check_hold
 from tenfold.chaos.selftest.services.lock.checks.killed_holders import OrphanedLock, check_killed_holders
 from tenfold.chaos.selftest.services.lock.checks.notifications import check_notifications
 from tenfold.chaos.selftest.services.lock.checks.restarts import check_renewing_holders
-from tenfold.chaos.selftest.services.lock.holds import Violation
 
 DEFAULT_DRIFT_PERCENT = 10
 """How much faster than real time a shard's time may run, unless the history's header says otherwise."""
@@ -47,7 +47,7 @@ class Findings(NamedTuple):
         return [delay.delay_ms for delay in self.expiry_delays]
 
     @property
-    def violations(self) -> list[Violation]:
+    def violations(self) -> list[Witness]:
         return self.evidence.violations
 
     @property

@@ -153,7 +153,7 @@ class _Picture:
 
     def _draw_all(self) -> Html:
         """Return a chart with the locks that have a violation first, and then those with an expiry."""
-        violated = {violation.name for violation in self._findings.violations}
+        violated = {violation.subject for violation in self._findings.violations}
         expired = {expiry.hold.name for expiry in self._findings.expiries}
         names = [name for name, holds in self._evidence.holds.items() if holds]
         names.sort(key=lambda name: (name not in violated, name not in expired, name))

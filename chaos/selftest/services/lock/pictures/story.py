@@ -14,26 +14,22 @@ from tenfold.chaos.selftest.history import Event, Operation
 from tenfold.chaos.selftest.services.lock.checks.evidence import Evidence
 from tenfold.chaos.selftest.services.lock.checks.killed_holders import holder_process_of
 from tenfold.chaos.selftest.services.lock.guarantees import GUARANTEE_OF
-from tenfold.chaos.selftest.services.lock.holds import INVARIANTS, SAME_SHARD_FENCES, Hold, Invariant, Violation
+from tenfold.chaos.selftest.services.lock.holds import SAME_SHARD_FENCES, Hold, Invariant
 
 FAULT_CLAUSES = {"pause-holder": "was paused", "cut-holder": "was partitioned from the cluster"}
 
 
-def to_witness(violation: Violation, evidence: Evidence, faults: Sequence[Event]) -> Witness:
-    """Return a violation for the reports. A stale write or an overlap gets a story. `faults` are the history's."""
-    invariant, name, text, proof, seen_ns = violation
-    witness = Witness(
-        f"{invariant}: {name}: {text}",
-        proof,
-        INVARIANTS[invariant],
+def explain(violation: Witness, evidence: Evidence, faults: Sequence[Event]) -> Witness:
+    """Complete a violation for the reports. A stale write or an overlap gets a story. `faults` are the history's."""
+    invariant, proof = Invariant(violation.invariant), violation.operations
+    witness = violation._replace(
         guarantee=GUARANTEE_OF[invariant].name,
-        seen_ns=seen_ns,
         workers=frozenset(holder_process_of(call) for call in proof if call.lock_request.lease),
     )
     if invariant is Invariant.FENCE and proof and proof[-1].f == "put" and proof[-1].type == "ok":
         return _tell_stale_write(witness, evidence, faults)
     if invariant is Invariant.OVERLAP:
-        return _tell_overlap(witness, evidence.holds.get(name, []), faults)
+        return _tell_overlap(witness, evidence.holds.get(violation.subject, []), faults)
     return witness
 
 
