@@ -77,4 +77,5 @@ WORKLOAD = WorkloadSpec(
     guarantees=GUARANTEES,
     not_checked=NOT_CHECKED,
     missed_short_deadline=missed_short_deadline,
+    oracle="laws of locks",
 )

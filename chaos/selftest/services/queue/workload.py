@@ -108,4 +108,5 @@ WORKLOAD = WorkloadSpec(
     check_delivery,
     guarantees=GUARANTEES,
     not_checked=NOT_CHECKED,
+    oracle="handing over",
 )

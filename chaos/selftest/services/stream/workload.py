@@ -227,4 +227,5 @@ WORKLOAD = WorkloadSpec(
     check_delivery,
     guarantees=GUARANTEES,
     not_checked=NOT_CHECKED,
+    oracle="handing over",
 )

@@ -58,19 +58,6 @@ HISTORY_GROWTH_FACTOR = 1.5
 CLIENT_DEADLINE_S = 8.0
 NO_PROBES = "needs a staged failover, which only `tenfold chaos run` has"
 
-KIND_BY_WORKLOAD = MappingProxyType(
-    {
-        "append": FailureKind.NOT_ISOLATED,
-        "bank": FailureKind.WRONG_BALANCE,
-        "sql": FailureKind.WRONG_BALANCE,
-        "lock": FailureKind.BROKEN_LOCK,
-        "kafka": FailureKind.NOT_EXACTLY_ONCE,
-        "queue": FailureKind.WRONG_DELIVERY,
-        "stream": FailureKind.WRONG_DELIVERY,
-    }
-)
-"""The workloads whose violations are all of one kind. For any other, the kind follows from the checker's result."""
-
 
 class SimulatedWorkload:
     """One workload with its history and its checker. Subclasses set `name` and `adapter`.
@@ -235,8 +222,8 @@ class SimulatedWorkload:
         return self.adapter.check(self.history(), Path(f"seed-{self._seed}"))
 
     def _violations_in(self, check: CheckResult) -> list[Failure]:
-        if self.name in KIND_BY_WORKLOAD:
-            kind = KIND_BY_WORKLOAD[self.name]
+        if self.adapter.oracle:
+            kind = FailureKind(self.adapter.oracle)
         elif check.result.acknowledged_lost:
             kind = FailureKind.LOST_WRITE
         elif check.result.linearizable is False:

@@ -125,3 +125,5 @@ class WorkloadSpec(NamedTuple):
     final_checks: Sequence[FinalCheck] = ()
     observers: Sequence[Callable[[WorkloadContext], AbstractAsyncContextManager[None]]] = ()
     """They watch real processes from before the faults until after the final reads, once for all workloads."""
+    oracle: str = ""
+    """The simulator's `FailureKind` of all its violations. By default, the kind follows from the checker's result."""

@@ -214,4 +214,5 @@ def list_append_spec(
         simulated=simulated,
         libraries=libraries,
         guarantees=(DURABLE, isolation_guarantee(isolation, bug)),
+        oracle="isolation",
     )

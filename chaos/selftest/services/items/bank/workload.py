@@ -217,4 +217,5 @@ WORKLOAD = WorkloadSpec(
     RANGES,
     rate_per_s=40,
     guarantees=BANK_GUARANTEES,
+    oracle="sums of accounts",
 )

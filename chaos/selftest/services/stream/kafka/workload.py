@@ -110,4 +110,5 @@ WORKLOAD = WorkloadSpec(
     canary=KafkaLine,
     libraries=["confluent-kafka"],
     guarantees=DELIVERY_GUARANTEES,
+    oracle="exactly once",
 )

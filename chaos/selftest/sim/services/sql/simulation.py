@@ -19,6 +19,7 @@ from tenfold.chaos.selftest.bugs.patch import Patch
 from tenfold.chaos.selftest.checkers.bank import AccountState, check_bank
 from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.host import Host
+from tenfold.chaos.selftest.sim.oracles.failures import FailureKind
 from tenfold.chaos.selftest.sim.services.sql.model import POLL_S, ModelServer, Result, Storage
 from tenfold.chaos.selftest.sim.workloads.base import DATABASE_RANGES, SimulatedWorkload
 from tenfold.chaos.selftest.sim.workloads.sidecar import Sidecar
@@ -211,7 +212,11 @@ class SqlWorkload(SimulatedWorkload):
         super().__init__(cluster, *args, **kwargs)
         self.storage = Storage()
         self.sidecars: dict[str, SqlSidecar] = {}
-        self.adapter = WorkloadSpec(partial(bank.BankWorkload, create_bank=partial(ModelBank, self)), check_bank)
+        self.adapter = WorkloadSpec(
+            partial(bank.BankWorkload, create_bank=partial(ModelBank, self)),
+            check_bank,
+            oracle=FailureKind.WRONG_BALANCE,
+        )
         cluster.sidecar_factories.append(partial(SqlSidecar, self))
 
     def live_sidecars(self) -> list[SqlSidecar]:
