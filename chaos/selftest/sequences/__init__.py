@@ -6,6 +6,8 @@ must the objects' contents after each fault. The twin takes the place of the ref
 Lightweight Formal Methods to Validate a Key-Value Storage Node in Amazon S3" (SOSP 2021).
 
 table.py            a table of operations; each service has its own in `services/NAME/operations.py`
+aws.py              what the tables of S3 and SQS share
+guarantee.py        the guarantee that sequences check
 generator.py        draws the steps of a sequence
 orders.py           counts the orders of operations, faults and retries
 turns.py            limits how many sequences take a step at once

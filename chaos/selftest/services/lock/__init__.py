@@ -4,6 +4,8 @@ Clients contend for locks while faults are injected, and record what they see in
 from that history who held each lock and when, and looks for contradictions.
 
 workload.py, experiment.py  the entry points for the simulator and for `chaos run`
+service.py, journeys.py     the service and its scenarios
+operations.py, bugs.py      the operations of generated sequences, and the planted bugs
 holds.py                    the terms that clients and checks share: holds, observations and invariants
 clients/                    what the clients do and record
 checks/                     the invariants, checked on the history
