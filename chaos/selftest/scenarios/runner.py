@@ -6,12 +6,11 @@ import asyncio
 import itertools
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
-from functools import partial
 from random import Random
 
 from tenfold.chaos.nemesis.failover import Failover
 from tenfold.chaos.selftest.checkers.injected_faults import injected_faults
-from tenfold.chaos.selftest.history import CLUSTER, Event
+from tenfold.chaos.selftest.history import CLUSTER, Event, EventType, Json
 from tenfold.chaos.selftest.scenarios.disconnections import AlreadyViolated, supervise
 from tenfold.chaos.selftest.scenarios.failovers import FailoverProbes
 from tenfold.chaos.selftest.scenarios.journey import Course, Journey, run_beside
@@ -54,7 +53,10 @@ class ScenarioRunner(BaseWorkload):
         self, scenario: Scenario, execution: Trial | Journey, run: Callable[[], Awaitable[None]]
     ) -> None:
         """Run a scenario once with its own client, and record the result."""
-        record = partial(self.recorder.record_probe, f=scenario.name, **execution.identity)
+
+        def record(outcome: EventType, **fields: Json) -> None:
+            self.recorder.record_probe(outcome, scenario.name, **execution.identity, **fields)
+
         try:
             await run()
         except AlreadyViolated:
