@@ -171,6 +171,7 @@ class Connection:
     def close_after_reply(self) -> None:
         """Ignore further commands, and close the connection once the earlier ones are answered."""
         self.is_quitting = True
+        self.stream.stop_parsing()
         self.stream.closing = True
 
     def reset(self) -> None:

@@ -23,8 +23,6 @@ from dataclasses import replace
 from functools import partial
 from types import MappingProxyType
 
-from hiredis import HiredisError
-
 from tenfold.cluster.errors import Unavailable
 from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.limits import MIB
@@ -36,7 +34,7 @@ from tenfold.node.engines.cache.reply import Context, Reply, wait_for_reply
 from tenfold.node.engines.cache.resp import RESP2, encode
 from tenfold.node.engines.cache.sharding.link import WRONG_NODE
 from tenfold.node.engines.cache.transactions import atomic
-from tenfold.node.engines.cache.wire import ONLY_BYTES, ParsedRequest
+from tenfold.node.engines.cache.wire import ParsedRequest
 from tenfold.node.faults.broken_connections import reset_on_close
 from tenfold.node.faults.table import Request
 from tenfold.node.faults.ticket import Dropped, Ticket
@@ -109,8 +107,6 @@ OPERATION_NAMES = MappingProxyType({name: name.decode() for name in PIPELINED})
 """The name under which the metrics count each of these commands, decoded in advance."""
 NEVER_SENT = b"-"
 """Stands for the reply to a command whose connection has been dropped."""
-INVALID_REQUEST = b"invalid"
-"""Stands for input that is not RESP. It is no command, so it ends the connection once the earlier ones are answered."""
 PIPELINE_COMMANDS_MAX = 1000
 PIPELINE_BYTES_MAX = MIB
 
@@ -355,11 +351,11 @@ class Dispatcher:
     def _as_pipeline_command(self, args: ParsedRequest) -> list[bytes] | None:
         """Return a request in the form in which a durable database takes it, or None if it needs other handling.
 
-        That is so if the request is malformed, is not in PIPELINED, lacks a right, or calls a script that this node
+        That is so if the request is empty, is not in PIPELINED, lacks a right, or calls a script that this node
         does not know. A call of a known script or function is returned as an EVAL with its source.
         """
         connection = self._connection
-        if type(args) is not list or set(map(type, args)) != ONLY_BYTES:  # not a non-empty array of bulk strings
+        if not args:
             return None
         name = args[0].upper()
         if name not in PIPELINED or not atomic.has_valid_arity(name, args):
@@ -375,22 +371,19 @@ class Dispatcher:
         """
         commands = [first]
         size = sum(map(len, first))
-        try:
-            while len(commands) < PIPELINE_COMMANDS_MAX and size < PIPELINE_BYTES_MAX:
-                if (args := self._stream.next_command()) is False:  # No further request is complete.
-                    break
-                next_args = self._as_pipeline_command(args)
-                if next_args is None or (tickets and self._hook.may_intercept(faults.describe(self._hook, args))):
-                    self._stream.backlog.appendleft(args)
-                    break
-                if tickets:
-                    tickets.append(self._watch(args))
-                if self._connection.tracker is not None:
-                    self._track(self._connection.tracker, args)
-                commands.append(next_args)
-                size += sum(map(len, next_args))
-        except HiredisError:  # The parser has dropped its input, so only the backlog can show that something is left.
-            self._stream.backlog.append(INVALID_REQUEST)
+        while len(commands) < PIPELINE_COMMANDS_MAX and size < PIPELINE_BYTES_MAX:
+            if (args := self._stream.next_command()) is False:  # No further request is complete.
+                break
+            next_args = self._as_pipeline_command(args)
+            if next_args is None or (tickets and self._hook.may_intercept(faults.describe(self._hook, args))):
+                self._stream.backlog.appendleft(args)
+                break
+            if tickets:
+                tickets.append(self._watch(args))
+            if self._connection.tracker is not None:
+                self._track(self._connection.tracker, args)
+            commands.append(next_args)
+            size += sum(map(len, next_args))
         return commands
 
     def _watch(self, args: list[bytes]) -> Ticket:
@@ -438,5 +431,5 @@ class Dispatcher:
         peer.connection_made(self._stream.transport)
         connection.clients.connections.pop(connection.id, None)
         self._stream.transport.set_protocol(peer)
-        peer.data_received(b"")  # Handles what arrived together with the greeting.
+        peer.data_received(self._stream.stop_parsing())  # Handles what arrived together with the greeting.
         return None

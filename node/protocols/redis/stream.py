@@ -12,34 +12,30 @@ Invariants:
 - The replies that are ready in one iteration of the event loop leave in one write.
 - A client that does not read its replies is not served until it does (backpressure).
 - No client gets more than about UNSENT_BYTES_MAX of replies before the others have had their turn.
-- A request that is not valid RESP ends the connection.
+- Invalid input (see `framing.py`) ends the connection, after every command before it has been answered.
 """
 
 from __future__ import annotations
 
 import asyncio
-import re
 from collections import deque
 from collections.abc import Sequence
 from typing import Protocol, cast
 
 import structlog
-from hiredis import HiredisError, Reader
+from hiredis import Reader
 
-from tenfold.client.cache import pack
 from tenfold.cluster.limits import KIB, MIB
 from tenfold.node.engines.cache.engine import CacheEngine
 from tenfold.node.engines.cache.reply import OUTCOME_UNKNOWN, Context, PendingReply, Reply, TaskReply
 from tenfold.node.engines.cache.wire import ONLY_BYTES, UNSENT_BYTES_MAX, ParsedRequest, write_pieces
 from tenfold.node.faults.hook import RequestHook
 from tenfold.node.metrics.requests import OTHER_OPERATION
-from tenfold.node.protocols.redis.inline import split_inline
+from tenfold.node.protocols.redis.framing import Framer, HttpInput, InvalidInput
 from tenfold.node.protocols.redis.tally import CommandTally
 
 REQUEST_BYTES_MAX = 64 * MIB + 64 * KIB
 """A value of 64 MiB, plus the rest of its command."""
-LINE_BYTES_MAX = 64 * KIB
-"""The most that is buffered of an inline command whose line is not complete."""
 RESUME_BYTES = 256 * KIB
 """Input that was buffered during a pause is parsed in pieces of about this size."""
 READ_AHEAD_MIN = 8
@@ -54,55 +50,7 @@ SAMPLED_COMMANDS_MAX = 10_000
 FAILURES = (OUTCOME_UNKNOWN, b"-CLUSTERDOWN")
 """The replies that are counted as errors, besides injected ones."""
 
-CRLF_BYTES = 2
-HEADER = re.compile(rb"[*$](\d{1,9})\r\n")
-"""The header of an array (`*`) or a bulk string (`$`). The group is its length."""
-ANY_HEADER = re.compile(rb"([*$])(\d{1,20})\r\n")
-"""A header with a length of any 64-bit size. The groups are the type marker and the length."""
-HUGE_BULK_HEADER = re.compile(rb"\$\d{8}")
-"""Announces a string whose length has at least eight digits, which may exceed REQUEST_BYTES_MAX."""
-HUGE_ARRAY_HEADER = re.compile(rb"[*>]\d{8}")
-"""Announces an array or a push message whose length has at least eight digits. Such a request is refused: the parser
-would allocate all announced elements at once, and the garbage collector would stall the node on them."""
-UNBALANCED_QUOTES = b"unbalanced quotes in request"
-"""The error for a malformed inline command. The parser receives it as a RESP simple string in place of that line, so
-that the commands before the line are executed before the error ends the connection."""
-
 log = structlog.get_logger("redis")
-
-
-def end_of_arrays(data: bytes) -> int:
-    """Return the offset at which the arrays of strings at the start of `data` end.
-
-    If the last one is incomplete or malformed, the offset is at or beyond the end of `data`.
-    """
-    position = 0
-    strings_left = 0
-    while strings_left or data[position : position + 1] == b"*":
-        header = HEADER.match(data, position)
-        if header is None:
-            return len(data)
-        position = header.end()
-        if strings_left:
-            strings_left -= 1
-            position += int(header[1]) + CRLF_BYTES
-        else:
-            strings_left = int(header[1])
-    return position
-
-
-def announces_oversized_string(data: bytes) -> bool:
-    """Return whether `data`, which starts at the header of an array or a string, announces a string over the limit."""
-    if HUGE_BULK_HEADER.search(data) is None:  # A shortcut: no length has enough digits.
-        return False
-    position = 0
-    while (header := ANY_HEADER.match(data, position)) is not None:
-        position = header.end()
-        if header[1] == b"$":
-            if int(header[2]) > REQUEST_BYTES_MAX:
-                return True
-            position += int(header[2]) + CRLF_BYTES
-    return False
 
 
 class RequestHandler(Protocol):
@@ -154,6 +102,7 @@ class RespStream(asyncio.Protocol):
         self.last_input_at = self.engine.env.monotonic()
         self.received_bytes = 0
         self.sent_bytes = 0
+        self._framer = Framer(REQUEST_BYTES_MAX)
         self.reader = Reader()
         self.replies: deque[Reply] = deque()
         """The replies that are not sent yet, in the order of their commands."""
@@ -171,12 +120,8 @@ class RespStream(asyncio.Protocol):
         """Input that arrived during a pause. It is kept out of the parser, which moves its whole buffer in memory after
         every KiB that it consumes, and so is slow with a large one."""
         self._unparsed_bytes = 0
-        self._request_bytes = 0
-        """The bytes that the parser has received since the last complete request."""
-        self._partial_line = b""
-        """The start of an inline command whose line is not complete yet."""
-        self._last_byte = b""
-        """The last byte that the parser has received. It is empty only before the first input."""
+        self._input_error: InvalidInput | None = None
+        """The framer's error, once every command before it has started. It is sent after their replies."""
         self._read_ahead = READ_AHEAD_MIN
         """The current limit on unsent replies; see READ_AHEAD_MIN."""
         self._flush_scheduled = False
@@ -191,13 +136,17 @@ class RespStream(asyncio.Protocol):
         self.ended = True
         self.transport.close()
 
+    def stop_parsing(self) -> bytes:
+        """Ignore the input that `reader` has not received yet, even if it is invalid. Return the framer's part."""
+        return self._framer.stop()
+
     @property
     def buffered_bytes(self) -> int:
         """The size of the input that waits for the end of a pause."""
         return self._unparsed_bytes
 
     def next_command(self) -> ParsedRequest:
-        """Return the next parsed request, or False if none is complete. Raises HiredisError."""
+        """Return the next parsed request, or False if none is complete."""
         return self.backlog.popleft() if self.backlog else self.reader.gets()
 
     def hold(self, args: list[bytes], until: asyncio.Future[None]) -> None:
@@ -260,98 +209,17 @@ class RespStream(asyncio.Protocol):
     # Parsing
 
     def _process_input(self, data: bytes) -> None:
-        """Translate any inline commands to RESP, and execute the result.
-
-        An inline command is a plain line of words, as a person types it, instead of an array of strings.
-        """
-        # The parser consumes a type marker before it has the rest of that line, so `has_data` alone misses that case.
-        starts_inline_command = (
-            data[:1] not in b"*$" and not self.reader.has_data() and self._last_byte not in (b"*", b"$")
-        )
-        if self._partial_line or starts_inline_command:
-            data = self._translate_inline(self._partial_line + data)
-        elif not self._last_byte:  # In its first packet, redis-benchmark follows AUTH with inline commands.
-            end = end_of_arrays(data)
-            data = data[:end] + self._translate_inline(data[end:])
-        self._last_byte = data[-1:] or b"\n"  # Never empty again, even if the translation has kept all the input.
-        self._feed(data)
-
-    def _translate_inline(self, data: bytes) -> bytes:
-        """Return `data` with its leading lines translated to RESP. An incomplete line is kept for the next call.
-
-        Translation stops at the first RESP array. A line with unbalanced quotes is replaced with UNBALANCED_QUOTES, and
-        the input after it is dropped. An incomplete line longer than LINE_BYTES_MAX ends the connection.
-
-        A web page can make a browser send HTTP to this port (cross-protocol scripting), so HTTP also ends the
-        connection.
-        """
-        commands: list[bytes] = []
-        position = 0
-        while data[position : position + 1] != b"*" and (line_end := data.find(b"\n", position)) >= 0:
-            words = split_inline(data[position:line_end])
-            position = line_end + 1
-            if words is None:
-                return b"".join(commands) + b"+%b\r\n" % UNBALANCED_QUOTES
-            if not words:
-                continue
-            if words[0].upper() in (b"POST", b"HOST:") or words[-1].startswith(b"HTTP/"):
-                log.warning("HTTP on the port of Redis: connection ended", method=words[0].decode("latin-1"))
-                self.ended = True
-                self.transport.abort()
-                return b""
-            commands.append(pack(words))
-        rest = data[position:]
-        if rest[:1] == b"*":
-            self._partial_line = b""
-            return b"".join(commands) + rest
-        self._partial_line = rest
-        if len(rest) > LINE_BYTES_MAX:
-            self._end_with_error(b"a line has more than %d bytes" % LINE_BYTES_MAX)
-        return b"".join(commands)
-
-    def _feed(self, data: bytes) -> None:
-        """Parse and execute RESP, or end the connection if a request has or announces too many bytes or elements.
-
-        Only the bytes of one incomplete request count towards the size limit. `_request_bytes` counts them, and
-        `_execute_requests` sets it to 0 whenever a request is complete.
-        """
-        allowed_bytes = REQUEST_BYTES_MAX - self._request_bytes
-        if 0 < allowed_bytes < len(data):  # Feed only up to the limit, to learn whether the request ends there.
-            self.reader.feed(data[:allowed_bytes])
-            self._request_bytes = REQUEST_BYTES_MAX
-            data = data[allowed_bytes:]
-            self._execute_requests()
-            if self.ended:
-                return
-            if not self._request_bytes:  # The request ended within the limit, and `data` belongs to later ones.
-                self.reader.feed(data)
-                self._resume()
-                return
-            # The request continues beyond the limit, so the next test refuses it.
-        self._request_bytes += len(data)
-        if self._request_bytes > REQUEST_BYTES_MAX:
-            self._end_with_error(b"a request has more than %d bytes" % REQUEST_BYTES_MAX)
-            return
-        starts_at_header = not self.reader.has_data()  # Otherwise, what looks like a header is part of a value.
-        # Testing the eight bytes after the type marker saves running the regular expression on every request.
-        has_long_length = data[1:9].isdigit()
-        if starts_at_header and has_long_length and HUGE_ARRAY_HEADER.match(data):
-            self._end_with_error(b"invalid multibulk length")
-            return
-        self.reader.feed(data)
+        self.reader.feed(self._framer.translate(data))
         self._execute_requests()
-        # Reject an oversized string as soon as it is announced, but only after all earlier commands are answered.
-        awaits_string = self.reader.has_data() and self._may_execute() and not self.replies
-        if starts_at_header and awaits_string and announces_oversized_string(data):
-            self._end_with_error(b"invalid bulk length")
 
-    def _end_with_error(self, reason: bytes) -> None:
-        """Send a protocol error at once, ignore further input, and close the connection after LINGER_S.
-
-        The replies that have not been sent yet are dropped, although their commands may have run.
-        """
+    def _end_with_error(self, error: InvalidInput) -> None:
+        """Send a protocol error, ignore further input, and close the connection after LINGER_S. HTTP gets no reply."""
+        if isinstance(error, HttpInput):
+            log.warning("HTTP on the port of Redis: connection ended", method=str(error))
+            self.close()
+            return
         self.ended = True
-        self.transport.write(b"-ERR Protocol error: %b\r\n" % reason)
+        self.transport.write(f"-ERR Protocol error: {error}\r\n".encode("latin-1"))
         if self.transport.can_write_eof():  # TLS has no half-close.
             self.transport.write_eof()  # A connection pool would otherwise use the connection again.
         asyncio.get_running_loop().call_later(LINGER_S, self.transport.close)
@@ -362,7 +230,7 @@ class RespStream(asyncio.Protocol):
         """Execute requests until none is complete or the connection must pause, and then flush the replies.
 
         The connection pauses to wait for a pending reply, or to let other clients run once its replies exceed
-        UNSENT_BYTES_MAX. A request that is not an array of strings ends the connection with a protocol error.
+        UNSENT_BYTES_MAX.
 
         Every request passes through this loop, so it is not split into more calls. Each iteration starts commands, and
         then decides from the latest reply whether to pause. Within it, `args` is one of:
@@ -381,31 +249,21 @@ class RespStream(asyncio.Protocol):
             context = self._handler.fast_path_context()
             replies_before = len(replies)
             next_request = self.next_command if self.backlog else self.reader.gets
-            args = None
-            try:
-                if context is None:
-                    args = next_request()
-                else:
-                    served_before = len(self.uncounted)
-                    args = engine.router.serve_pipeline(
-                        context, next_request, replies, read_ahead=self._read_ahead, served=self.uncounted
-                    )
-                    if served := len(self.uncounted) - served_before:
-                        self.command_count += served
-                        self.last_command = (self.uncounted[-1].encode(),)
-                if args is False:
-                    break
-                if args not in (None, []):  # Redis ignores an empty array.
-                    if type(args) is not list or set(map(type, args)) != ONLY_BYTES:
-                        raise HiredisError  # Valid RESP that is not a command ends the connection like invalid RESP.
-                    if (reply := self._handler.handle_command(args)) is not None:
-                        replies.append(reply)
-            except HiredisError:
-                self.flush()  # The earlier commands get their replies before the error.
-                reason = UNBALANCED_QUOTES if args == UNBALANCED_QUOTES else b"expected an array of strings"
-                self._end_with_error(reason)
-                return
-            self._request_bytes = 0
+            if context is None:
+                args = next_request()
+            else:
+                served_before = len(self.uncounted)
+                args = engine.router.serve_pipeline(
+                    context, next_request, replies, read_ahead=self._read_ahead, served=self.uncounted
+                )
+                if served := len(self.uncounted) - served_before:
+                    self.command_count += served
+                    self.last_command = (self.uncounted[-1].encode(),)
+            if args is False:
+                self._input_error = self._framer.error
+                break
+            if args and (reply := self._handler.handle_command(args)) is not None:  # Redis ignores an empty array.
+                replies.append(reply)
             if len(replies) == replies_before:  # The command has no reply, or `hold` has put it back.
                 if self._paused_for is not None:
                     break
@@ -423,12 +281,10 @@ class RespStream(asyncio.Protocol):
                 self._paused_for = latest
                 break
             elif latest.blocks_connection:  # Its task had nothing to wait for, but may have run for milliseconds.
-                if self.backlog or self.reader.has_data():
+                if self._has_input():
                     self._yield_to_others()
                     return
                 break
-        if len(replies) > replies_before:  # The fast path has completed requests just before the input ran out.
-            self._request_bytes = 0
         self.flush()
 
     def _yield_to_others(self) -> None:
@@ -437,13 +293,17 @@ class RespStream(asyncio.Protocol):
         self._paused_for.set_reply(b"")
         self.schedule_flush()
 
+    def _has_input(self) -> bool:
+        """Return whether a request or an error may be waiting behind the commands that have started."""
+        return bool(self.backlog or self.reader.has_data() or self._framer.error)
+
     def _may_execute(self) -> bool:
         """Return whether requests may run: no reply is awaited, the send buffer has room, and the input is open."""
         return self._paused_for is None and not self.write_paused and not self.ended
 
     def _resume(self) -> None:
         """Continue after a pause: first with what the parser holds, and then with some of the buffered input."""
-        if (self.backlog or self.reader.has_data()) and self._may_execute():
+        if self._has_input() and self._may_execute():
             self._execute_requests()
         if not self._unparsed or not self._may_execute():
             return
@@ -506,10 +366,13 @@ class RespStream(asyncio.Protocol):
             write_pieces(self.transport, ready)
         if self._sample_started_at and (not replies or len(self.uncounted) > SAMPLED_COMMANDS_MAX):
             self.end_sample()
+        if self._input_error is not None and not replies:
+            self._end_with_error(self._input_error)
+            return
         if self._paused_for is not None and self._paused_for.reply is not None:  # The pause is over.
             self._paused_for = None
             self._resume()
-        if self.closing and not (self.replies or self._unparsed or self.write_paused or self._paused_for is not None):
+        if self.closing and not (self.replies or self._unparsed) and self._may_execute():
             self.transport.close()
 
     # Counting

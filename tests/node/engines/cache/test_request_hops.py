@@ -76,7 +76,7 @@ async def test_invalid_input_behind_a_command_ends_the_connection(world):
         reader, writer = await asyncio.open_connection("127.0.0.1", world.port("n1"))
         writer.write(pack([b"AUTH", world.secret.encode()]) + pack(command) + b"*x\r\n")
         async with asyncio.timeout(30):
-            assert await reader.read() == b"+OK\r\n%b-ERR Protocol error: expected an array of strings\r\n" % reply
+            assert await reader.read() == b"+OK\r\n%b-ERR Protocol error: invalid multibulk length\r\n" % reply
         writer.close()
 
 

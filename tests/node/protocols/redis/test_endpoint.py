@@ -243,7 +243,7 @@ async def test_the_locks_of_a_dead_node_are_released_at_once():
 @pytest.mark.parametrize(
     ("sent", "message"),
     [
-        (b"*1\r\n:1\r\n", b"expected an array of strings"),
+        (b"*1\r\n:1\r\n", b"expected '$', got ':'"),
         (b"*2000000000\r\n", b"invalid multibulk length"),
         (b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$4000000000\r\n", b"invalid bulk length"),
         (b'SET a "b\r\n', b"unbalanced quotes in request"),
