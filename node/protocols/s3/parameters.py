@@ -41,6 +41,8 @@ SIGNATURE_PARAMETERS = frozenset(
 SIGNATURE_V2_PARAMETERS = frozenset({"awsaccesskeyid", "expires", "signature"})
 HEADERS_IN_URL = frozenset({"cache-control", "content-md5", "content-type"})
 """The headers besides x-amz-* that SDKs move into the query of a presigned URL."""
+TAGS_HINT = ("x-amz-tagging-directive", "ACCESS")
+"""The header of a read by which MinIO's clients offer a server to return the tags. Like Amazon S3, this declines."""
 CONDITIONS = frozenset(
     {"content-range", "if-match", "if-modified-since", "if-none-match", "if-range", "if-unmodified-since"}
 )
@@ -73,6 +75,7 @@ VALUES: Mapping[str, Values] = {
     "encoding-type": one_of("url"),
     "fetch-owner": BOOLEAN,
     "list-type": one_of("2"),
+    "metadata": BOOLEAN,
     "versionId": Values(".+", "a version id"),
     "x-amz-bucket-namespace": one_of("global", code="NotImplemented"),
     "x-amz-bucket-object-lock-enabled": BOOLEAN,
@@ -157,6 +160,8 @@ def check_headers(method: str, headers: Mapping[str, str], declared: Collection[
     """
     is_write = method not in ("GET", "HEAD")
     for name, value in headers.items():
+        if not is_write and (name, value) == TAGS_HINT:
+            continue
         if name.startswith("x-amz-") or (name in CONDITIONS and is_write):
             declared_name = METADATA if name.startswith(METADATA) else name
             if declared_name not in declared and name not in COMMON_HEADERS:

@@ -336,3 +336,19 @@ def test_an_upload_takes_the_metadata_directive_of_a_multipart_copy(world):
     headers = {"x-amz-metadata-directive": "COPY", "x-amz-meta-colour": "red"}
     response = world.send("POST", f"/{world.bucket()}/k?uploads", b"", headers)
     assert response.status == 200 and b"<UploadId>" in response.body
+
+
+@pytest.mark.parametrize("listing", ["", "list-type=2&", "versions&"])
+def test_a_listing_with_the_metadata_hint_of_minio_has_the_objects(world, listing):
+    bucket = world.bucket()
+    world.send("PUT", f"/{bucket}/k", b"data", {"x-amz-meta-colour": "private"})
+    body = world.send("GET", f"/{bucket}?{listing}metadata=true").body
+    assert b"<Key>k</Key>" in body and b"private" not in body
+
+
+def test_only_a_read_takes_the_tags_hint_of_minio(world):
+    bucket, hint = world.bucket(), {"x-amz-tagging-directive": "ACCESS"}
+    world.send("PUT", f"/{bucket}/k", b"data")
+    assert world.send("GET", f"/{bucket}/k", b"", hint).body == b"data"
+    assert world.send("HEAD", f"/{bucket}/k", b"", hint).status == 200
+    assert world.send("PUT", f"/{bucket}/copy", b"", hint | {"x-amz-copy-source": f"/{bucket}/k"}).status == 400

@@ -4,6 +4,7 @@ import asyncio
 import filecmp
 import os
 import shutil
+import subprocess
 from asyncio import StreamReader
 from random import Random
 
@@ -144,3 +145,32 @@ async def test_s3_programs_keep_working_after_a_node_dies(tmp_path, monkeypatch)
         assert compared.subdirs["ä b"].common and not compared.subdirs["ä b"].diff_files, name
     if missing := PROGRAMS.keys() - installed:
         pytest.skip(f"{', '.join(missing)}: not installed; the others passed")
+
+
+@pytest.mark.extended
+async def test_mc_mirrors_a_folder_with_its_attributes_in_both_directions(tmp_path):
+    options = {"cwd": tmp_path, "text": True, "timeout": TIMEOUT_S, "stdin": subprocess.DEVNULL}
+    variables = os.environ | {"MC_CONFIG_DIR": str(tmp_path / "config"), "MC_UPDATE": "off"}
+
+    async def mc(*arguments):
+        return await asyncio.to_thread(subprocess.check_output, ["mc", *arguments], env=variables, **options)
+
+    if not shutil.which("mc") or "MinIO" not in await mc("--version"):  # Midnight Commander has the same name.
+        pytest.skip("MinIO's mc is not installed; conda-forge has it as minio-client")
+    (tmp_path / "here").mkdir()
+    sizes = {"ä b+c": 9, "empty": 0, "large": 20_000_000}
+    for name, size in sizes.items():
+        (tmp_path / "here" / name).write_bytes(Random(size).randbytes(size))
+        (tmp_path / "here" / name).chmod(0o640)
+        os.utime(tmp_path / "here" / name, (1e9, 1e9))
+    async with LocalCluster(nodes=1, protocols=["s3"]) as cluster:
+        env = cluster.env()
+        await mc("alias", "set", "t", env["AWS_ENDPOINT_URL"], env["AWS_ACCESS_KEY_ID"], env["AWS_SECRET_ACCESS_KEY"])
+        await mc("mb", "t/files")
+        for source, target in ("here", "t/files"), ("t/files", "there"):
+            assert "large" in await mc("mirror", "-a", source, target)
+            assert "large" not in await mc("mirror", "-a", source, target), "a second run has nothing to copy"
+    for name in sizes:
+        copy = tmp_path / "there" / name
+        assert filecmp.cmp(tmp_path / "here" / name, copy, shallow=False)
+        assert (copy.stat().st_mode & 0o777, copy.stat().st_mtime) == (0o640, 1e9)
