@@ -26,6 +26,14 @@ class ProcessStats(NamedTuple):
     cpu_seconds: float = 0.0
 
 
+class Volume(NamedTuple):
+    """A node's directory, and the file system that contains it. A size of -1 is unknown, as in the simulator."""
+
+    directory: str = "/"
+    total_bytes: int = -1
+    free_bytes: int = -1
+
+
 class RpcServer(Protocol):
     """The gRPC server of a process, or its simulated counterpart."""
 
@@ -60,6 +68,7 @@ class Ports:
     """Returns for how long the process has run or waited for a core in all, or None if that is unknown."""
     process: Callable[[], ProcessStats] = ProcessStats
     """Returns the current resource usage of the process."""
+    volume: Callable[[], Volume] = Volume
     protocol_ports: Mapping[str, int] = field(default_factory=dict)
     """The TCP port of each client protocol, by its name, which the node announces to its peers."""
     faults: NodeFaults | None = None

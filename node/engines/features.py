@@ -70,6 +70,8 @@ FEATURE_ZOOKEEPER = "zookeeper"
 """Feature flag: the node has the store of the ZooKeeper tree, and expires its sessions."""
 FEATURE_LINK_RECIPIENT = "recipients of cache links"
 """Feature flag: the node accepts and checks the recipient in `PEER secret recipient`."""
+FEATURE_EXPIRED_OUTCOME = "outcome of expired transactions"
+"""Feature flag: the node records that a Kafka transaction which has timed out ended with an abort."""
 FEATURE_LEADER_ZONE = FEATURE_FENCED_READS
 """The node applies the metadata command `set_leader_zone`. Both came with the same release, so one flag tells both."""
 FEATURE_SWEPT_PARTICIPANTS = FEATURE_FENCED_READS
@@ -84,6 +86,7 @@ FEATURES = (
     FEATURE_APPEND_TIME,
     FEATURE_FIRST_SEQUENCE,
     FEATURE_BULK_JOIN,
+    FEATURE_EXPIRED_OUTCOME,
     FEATURE_CLOSED_PARTITIONS,
     FEATURE_PIECE_DELTAS,
     FEATURE_LZ4_DELTAS,

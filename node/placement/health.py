@@ -40,6 +40,7 @@ from tenfold.cluster.raft.state import CONGESTED_TIMEOUTS
 from tenfold.cluster.telemetry.events import Category
 from tenfold.cluster.topology import round_trips_from
 from tenfold.node.metrics.round_trips import MICROSECONDS_PER_S, RoundTrips
+from tenfold.node.placement.lagging_followers import LaggingFollowers
 from tenfold.node.placement.local_shards import LocalShards
 from tenfold.node.placement.peer_events import PeerEvents
 from tenfold.node.placement.stuck_leaders import StuckLeaders
@@ -108,6 +109,7 @@ class HealthMonitor:
         self._slow_network = Debounced(SLOW_AFTER_TIMEOUTS * self._timeout_s, self._timeout_s)
         self._slow_process = Debounced(SLOW_AFTER_TIMEOUTS * self._timeout_s, self._timeout_s)
         self._stuck_leaders = StuckLeaders(self._timeout_s)
+        self._lagging = LaggingFollowers()
         self._stuck = Debounced(0.0, STUCK_FOR_TIMEOUTS * self._timeout_s)
         self._backoffs: dict[str, FlapBackoff] = {}
         self._counted_nodes: Set[str] = frozenset()  # As of the last sample.
@@ -245,6 +247,7 @@ class HealthMonitor:
         storage_s = self._sample_storage(comparable, lag_s, now)
         round_trip_s = self._sample_network(comparable, lag_s, now)
         self._check_commits(comparable, running_s, now)
+        self._lagging.update(self._shards.led_replicas(), running_s)
         connected = self._peers.up()
         self.report = HealthReport(
             withdrawn=self.has_withdrawn,
@@ -254,6 +257,7 @@ class HealthMonitor:
             standstill_us=int(standstill_s * MICROSECONDS_PER_S),
             unheard=sorted(set(self._peers.members()) - (reports.keys() & connected)),
             has_no_files=not self._count_files(),
+            lagging=self._lagging.current,
         )
         self._update_backoffs(reports, now)
 
@@ -338,6 +342,13 @@ class HealthMonitor:
         return delay_s
 
     # -- the peers -----------------------------------------------------------------------------------------------------
+
+    def last_report_of(self, node: str) -> HealthReport:
+        """Return the latest report of a peer or of this node. It is empty if there is none."""
+        if node == self._shards.node:
+            return self.report
+        heartbeat = self._events.heartbeats.get(node)
+        return HealthReport() if heartbeat is None else heartbeat.health
 
     def _reports(self) -> dict[str, HealthReport]:
         """Return the report of each peer that is not overdue."""

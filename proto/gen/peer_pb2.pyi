@@ -203,6 +203,7 @@ class HealthReport(_message.Message):
     UNHEARD_FIELD_NUMBER: _builtins.int
     STANDSTILL_US_FIELD_NUMBER: _builtins.int
     HAS_NO_FILES_FIELD_NUMBER: _builtins.int
+    LAGGING_FIELD_NUMBER: _builtins.int
     withdrawn: _builtins.bool
     """its disk hangs or is full: it has stepped down, and sends no more heartbeats"""
     slow: _builtins.bool
@@ -219,6 +220,10 @@ class HealthReport(_message.Message):
     def unheard(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """the peers with which it has no contact"""
 
+    @_builtins.property
+    def lagging(self) -> _containers.RepeatedCompositeFieldContainer[Global___LaggingFollower]:
+        """in the shards that it leads; releases up to 0.10.0 do not say"""
+
     def __init__(
         self,
         *,
@@ -229,14 +234,39 @@ class HealthReport(_message.Message):
         unheard: _abc.Iterable[_builtins.str] | None = ...,
         standstill_us: _builtins.int = ...,
         has_no_files: _builtins.bool = ...,
+        lagging: _abc.Iterable[Global___LaggingFollower] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_no_files", b"has_no_files", "round_trip_us", b"round_trip_us", "slow", b"slow", "standstill_us", b"standstill_us", "storage_us", b"storage_us", "unheard", b"unheard", "withdrawn", b"withdrawn"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_no_files", b"has_no_files", "lagging", b"lagging", "round_trip_us", b"round_trip_us", "slow", b"slow", "standstill_us", b"standstill_us", "storage_us", b"storage_us", "unheard", b"unheard", "withdrawn", b"withdrawn"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___HealthReport: _TypeAlias = HealthReport  # noqa: Y015
+
+@_typing.final
+class LaggingFollower(_message.Message):
+    """A replica that is not in sync with its leader (node/placement/lagging_followers.py)."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SHARD_FIELD_NUMBER: _builtins.int
+    REPLICA_FIELD_NUMBER: _builtins.int
+    shard: _builtins.int
+    replica: _builtins.int
+    def __init__(
+        self,
+        *,
+        shard: _builtins.int = ...,
+        replica: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["replica", b"replica", "shard", b"shard"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LaggingFollower: _TypeAlias = LaggingFollower  # noqa: Y015
 
 @_typing.final
 class RaftEntry(_message.Message):

@@ -174,7 +174,7 @@ class StreamOp(_message.Message):
     """
     records_outcome: _builtins.bool
     """Older releases ignore the next two fields and APPEND's `number`, so they are set only once every node knows them.
-    PRODUCER and DECIDE: maintain the transaction's `last_outcome`. DECIDE fails if it contradicts that.
+    PRODUCER, DECIDE and EXPIRE: maintain the transaction's `last_outcome`. DECIDE fails if it contradicts that.
     """
     always_marked: _builtins.bool
     """JOIN and MARK: the partition gets the control batch even if the transaction has no records there."""

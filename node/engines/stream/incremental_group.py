@@ -111,14 +111,14 @@ class StoredIncrementalGroup(msgspec.Struct):
     consumers: list[IncrementalMember] = []
 
 
-def compile_pattern(pattern: str) -> Callable[[str], object]:
+def compile_pattern(pattern: str, field: str = "subscribed_topic_regex") -> Callable[[str], object]:
     """Return a function that tests whole names. RE2 needs linear time for any pattern. Raises GroupError."""
     options = re2.Options()
     options.log_errors = False
     try:
         matches: Callable[[str], object] = re2.compile(pattern, options).fullmatch
     except re2.error:
-        message = f"subscribed_topic_regex={pattern[:EXCERPT_LENGTH]!r} is not a valid RE2 expression"
+        message = f"{field}={pattern[:EXCERPT_LENGTH]!r} is not a valid RE2 expression"
         raise GroupError(error_codes.INVALID_REGULAR_EXPRESSION, message) from None
     return matches
 

@@ -15,10 +15,12 @@ transactional id has a later epoch.
 from __future__ import annotations
 
 import struct
+from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from tenfold.cluster.formats.record_batches import parse_partition_name
 from tenfold.cluster.ports import ReadView, View
+from tenfold.node.engines.features import FEATURE_EXPIRED_OUTCOME, FEATURE_SWEPT_PARTICIPANTS
 from tenfold.node.engines.stream import error_codes, keys
 from tenfold.node.engines.stream.keys import INT64
 from tenfold.node.replication.state_machine.interface import Stamp
@@ -180,6 +182,8 @@ def expire_transaction(op: StreamOp, stamp: Stamp, view: View) -> StreamOpResult
     if stamp.time_ms - transaction.since_ms >= transaction.timeout_ms:
         _decide(transaction, ABORT)
         transaction.epoch += 1
+        if op.records_outcome:
+            transaction.last_outcome = ABORT
     return _save(name, transaction, view)
 
 
@@ -276,6 +280,19 @@ def record_marker(key: bytes, op: StreamOp, view: View) -> bool:
 def get_transaction(name: str, view: ReadView) -> StreamTransaction:
     """Return the state of a transactional id. It is empty if the id is unknown."""
     return StreamTransaction.FromString(view.get(keys.TRANSACTION + name.encode()) or b"")
+
+
+def list_transactions(view: ReadView, after: str = "") -> Iterator[StreamTransaction]:
+    """Yield the state of every transactional id that sorts after `after`."""
+    start, end = keys.prefix_range(keys.TRANSACTION)
+    for _, row in view.scan(start + after.encode() + b"\0", end):
+        yield StreamTransaction.FromString(row)
+
+
+def set_expire_options(expire: StreamOp, all_support: Callable[[str], bool]) -> None:
+    """Set those fields of an EXPIRE operation that every node applies."""
+    expire.swept = all_support(FEATURE_SWEPT_PARTICIPANTS)
+    expire.records_outcome = all_support(FEATURE_EXPIRED_OUTCOME)
 
 
 def expire_ops(view: ReadView) -> list[StreamOp]:

@@ -1,8 +1,8 @@
 """Kafka's wire protocol, served on top of the stream engine. See docs/internals/streams.md.
 
 `server` reads requests from connections, and `endpoint` maps each API to its handler. The handlers are in `produce`,
-`fetch`, `log_offsets`, `metadata`, `topics`, `topic_configs`, `groups`, `incremental_groups`, `group_admin`, `offsets`
-and `transactions`.
+`fetch`, `log_offsets`, `metadata`, `topics`, `topic_configs`, `groups`, `incremental_groups`, `group_admin`, `offsets`,
+`transactions`, `transaction_admin` and `log_dirs`.
 
 Messages are the dataclasses of the kio library, which has one class per API and version. A handler serves all
 advertised versions of its API. Its request is annotated with the class of one recent version, and it uses `getattr`

@@ -91,19 +91,20 @@ def refusal_of(
 def _reaches_beyond_its_names(request: object, right: Right) -> bool:
     """Return whether a request that needs `right` may concern resources that it does not name.
 
-    That is so if it subscribes to a pattern, changes a broker's configs, or lists a resource without a name.
+    That is so if it subscribes to a pattern, changes a broker's configs, aborts another client's transaction, or lists
+    a resource without a name.
     """
     has_topic_pattern = bool(getattr(request, "subscribed_topic_regex", None))
     names_broker = any(row.resource_type != TOPIC_RESOURCE for row in getattr(request, "resources", ()))
     changes_broker = names_broker and right is Right.ADMIN
-    return has_topic_pattern or changes_broker or _has_unnamed_rows(request)
+    return has_topic_pattern or changes_broker or hasattr(request, "markers") or _has_unnamed_rows(request)
 
 
 def _code_for_other_names(key: int, request: object) -> ErrorCode:
     """Return the authorization error for a request's names other than its `group_id` and `transactional_id`."""
-    if key == ApiKey.INIT_PRODUCER_ID:
+    if key in (ApiKey.INIT_PRODUCER_ID, ApiKey.DESCRIBE_LOG_DIRS, ApiKey.LIST_TRANSACTIONS):
         return ErrorCode.cluster_authorization_failed
-    if getattr(request, "key_type", None) == TRANSACTION_KEY_TYPE:
+    if key == ApiKey.DESCRIBE_TRANSACTIONS or getattr(request, "key_type", None) == TRANSACTION_KEY_TYPE:
         return ErrorCode.transactional_id_authorization_failed
     return ErrorCode.group_authorization_failed if key in GROUP_APIS else ErrorCode.topic_authorization_failed
 

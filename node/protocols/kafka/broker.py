@@ -8,7 +8,7 @@ rows.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Sequence, Set
 from typing import NamedTuple
 from uuid import UUID
 from zlib import crc32
@@ -19,13 +19,18 @@ from kio.static.primitive import i32
 from tenfold.client.client import Client
 from tenfold.client.stream import Stream
 from tenfold.cluster.errors import TenfoldError
-from tenfold.cluster.formats.record_batches import CATALOG_KEY, TOPIC_NAME
+from tenfold.cluster.formats.record_batches import CATALOG_KEY, TOPIC_NAME, partition_name
+from tenfold.cluster.ports import ReadView
+from tenfold.cluster.raft.quorum import majority
 from tenfold.cluster.ring.ring import shard_of
 from tenfold.node.engines.stream import catalog
+from tenfold.node.engines.stream.partition import Partition
 from tenfold.node.protocols.endpoints.ids import base64_uuid
 from tenfold.node.protocols.endpoints.registry import Endpoints
 from tenfold.node.protocols.kafka.topic_ids import TopicDirectory, topic_id_of
 from tenfold.node.replication.replica import Replica
+from tenfold.node.services.stream import stream_machine_of
+from tenfold.proto.gen import meta_pb2
 from tenfold.proto.gen.stream_pb2 import StreamSettings
 
 NO_BROKER = BrokerId(-1)
@@ -45,6 +50,21 @@ class BrokerAddress(NamedTuple):
     node_id: BrokerId
     host: str
     port: i32
+
+
+class ReplicaSet(NamedTuple):
+    """The brokers that have a replica of a shard, those of them that are in sync, and those that are offline."""
+
+    all: tuple[BrokerId, ...]
+    in_sync: tuple[BrokerId, ...]
+    offline: tuple[BrokerId, ...]
+
+
+class LocalPartition(NamedTuple):
+    """A partition in this node's replica of its shard. Neither field may be used after an `await`."""
+
+    partition: Partition
+    view: ReadView
 
 
 class Topic(NamedTuple):
@@ -88,6 +108,21 @@ class Broker:
     def local_replica(self, key: bytes) -> Replica | None:
         """Return this node's replica of a key's shard, if it has one."""
         return self.node.shards.replicas.get(self.shard_of(key))
+
+    def local_data_replicas(self) -> list[Replica]:
+        """Return this node's replicas of all shards that can store streams."""
+        return [replica for replica in self.node.shards.replicas.values() if "stream" in replica.applier.machines]
+
+    def local_partition(self, topic: str, index: int) -> LocalPartition | None:
+        """Return this node's replica of a partition, which may be behind, or None if it has none."""
+        if index < 0 or not TOPIC_NAME.match(topic):
+            return None
+        name = partition_name(topic, index)
+        if (replica := self.local_replica(name)) is None:
+            return None
+        view = replica.state.view("stream")
+        partition = stream_machine_of(replica).partition(name, view)
+        return None if partition is None else LocalPartition(partition, view)
 
     def local_leader(self, key: bytes) -> Replica | None:
         """Return this node's replica of a key's shard if it leads and has applied all entries of earlier leaders.
@@ -175,6 +210,29 @@ class Broker:
         """Return the brokers that have a replica of a key's shard."""
         placement = self.node.map.shard(self.shard_of(key))
         return [] if placement is None else [broker_id(replica.node) for replica in placement.replicas]
+
+    def replica_set(self, shard: int, leader: BrokerId, live_ids: Set[BrokerId]) -> ReplicaSet:
+        """Describe a shard's replicas from the nodes' last heartbeats, without sending a request.
+
+        A replica is offline if its node is down, or has withdrawn because its disk is full or hangs. Any other is in
+        sync, unless it is still being added or its leader reports that it lags.
+        """
+        placement = self.node.map.shard(shard)
+        rows = {} if placement is None else {broker_id(replica.node): replica for replica in placement.replicas}
+        reports = {node: self.node.health.last_report_of(replica.node) for node, replica in rows.items()}
+        lagging = {row.replica for row in reports[leader].lagging if row.shard == shard} if leader in rows else ()
+        offline, in_sync = [], []
+        for node, replica in rows.items():
+            if node != leader and (node not in live_ids or reports[node].withdrawn):
+                offline.append(node)
+            elif node == leader or (replica.stage != meta_pb2.Replica.LEARNER and replica.id not in lagging):
+                in_sync.append(node)
+        return ReplicaSet(tuple(rows), tuple(in_sync), tuple(offline))
+
+    @property
+    def write_quorum(self) -> int:
+        """The number of replicas that a write needs."""
+        return majority(self.node.map.current.replication_factor)
 
     def live_brokers(self, host: str) -> list[BrokerAddress]:
         """Return the nodes that are up and have a Kafka port.

@@ -13,7 +13,7 @@ from kio.schema.errors import ErrorCode
 
 from tenfold.client.stream.topics import PARTITIONS_MAX
 from tenfold.node.protocols.kafka.broker import Broker
-from tenfold.node.protocols.kafka.configs import BATCH_BYTES_MAX, ConfigChange, ConfigType, Operation
+from tenfold.node.protocols.kafka.configs import BATCH_BYTES_MAX, MIN_IN_SYNC, ConfigChange, ConfigType, Operation
 from tenfold.node.protocols.kafka.errors import KafkaError
 
 KEY = "{kafka}/broker-configs"
@@ -23,7 +23,6 @@ DEFAULTS: Mapping[str, str] = MappingProxyType({AUTO_CREATE: "true", PARTITIONS:
 FIXED: Mapping[str, tuple[ConfigType, str]] = MappingProxyType(
     {
         "delete.topic.enable": (ConfigType.BOOLEAN, "true"),
-        "min.insync.replicas": (ConfigType.INT, "1"),
         "message.max.bytes": (ConfigType.INT, str(BATCH_BYTES_MAX)),
         "compression.type": (ConfigType.STRING, "producer"),
         "unclean.leader.election.enable": (ConfigType.BOOLEAN, "false"),
@@ -56,7 +55,7 @@ async def alter(broker: Broker, changes: Sequence[ConfigChange], *, replaces_all
 
     The configs are read and written back under a cluster-wide lock.
     """
-    values = {change.name: _new_value(change) for change in changes}
+    values = {change.name: _new_value(change, broker.write_quorum) for change in changes}
     if validate_only:
         return
     client = await broker.client()
@@ -66,14 +65,15 @@ async def alter(broker: Broker, changes: Sequence[ConfigChange], *, replaces_all
         await client.kv.put(KEY, msgspec.json.encode(overrides))
 
 
-def _new_value(change: ConfigChange) -> str | None:
+def _new_value(change: ConfigChange, write_quorum: int) -> str | None:
     """Return the value that a change sets, or None if it restores the default. Raises KafkaError if it is invalid."""
     name = change.name
     operation = getattr(change, "config_operation", Operation.SET)  # AlterConfigs has no operations
     value = (change.value or "").strip().lower()
-    if name in FIXED:
-        _, fixed_value = FIXED[name]
-        if operation == Operation.DELETE or (operation == Operation.SET and value == fixed_value.lower()):
+    if name in FIXED or name == MIN_IN_SYNC:
+        # Every write meets any `min.insync.replicas` up to the quorum.
+        met_values = [FIXED[name][1].lower()] if name in FIXED else map(str, range(1, write_quorum + 1))
+        if operation == Operation.DELETE or (operation == Operation.SET and value in met_values):
             return None
     if name not in DEFAULTS:
         raise _invalid(f"{name[:QUOTED_LENGTH_MAX]} cannot change; only {' and '.join(DEFAULTS)} can")

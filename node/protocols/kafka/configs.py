@@ -158,9 +158,7 @@ TOPIC_CONFIGS: Mapping[str, Config] = MappingProxyType(
         TIMESTAMP_TYPE: _choice(["CreateTime", "LogAppendTime"], "Whether the producer or the broker sets timestamps."),
         TIMESTAMP_BEFORE_MAX: _integer("How far in the past a record's timestamp may be.", default=LONG_MAX, low=0),
         TIMESTAMP_AFTER_MAX: _integer("How far in the future a record's timestamp may be.", default=3_600_000, low=0),
-        MIN_IN_SYNC: _integer(
-            "At most a majority, which holds every acknowledged record.", default=1, low=1, high=INT_MAX
-        ),
+        MIN_IN_SYNC: _integer("At most a majority, which every write needs anyway.", default=1, low=1, high=INT_MAX),
         "compression.type": _choice(
             ["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"],
             "Stored only. Batches keep the compression that their producer chose.",
@@ -245,6 +243,11 @@ def _policy_in_effect(settings: StreamSettings) -> str:
 
 def _limits_retention(settings: StreamSettings) -> bool:
     return bool(settings.kept_ms or settings.kept_bytes)
+
+
+def defaults(write_quorum: int) -> dict[str, str]:
+    """Return the default of every topic config, in a cluster whose writes need `write_quorum` replicas."""
+    return {name: config.default for name, config in TOPIC_CONFIGS.items()} | {MIN_IN_SYNC: str(write_quorum)}
 
 
 def _retention_limit(configs: Mapping[str, str], name: str) -> int:

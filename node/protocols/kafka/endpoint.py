@@ -20,12 +20,14 @@ from tenfold.node.protocols.kafka import (
     group_admin,
     groups,
     incremental_groups,
+    log_dirs,
     log_offsets,
     metadata,
     offsets,
     produce,
     topic_configs,
     topics,
+    transaction_admin,
     transactions,
 )
 from tenfold.node.protocols.kafka.api import Api, Effect, fail_all
@@ -84,12 +86,13 @@ def build_apis(broker: Broker, coordinator: GroupCoordinator) -> ApiTable:
         | _group_admin_apis(coordinator)
         | _offset_apis(broker, coordinator)
         | _transaction_apis(broker)
+        | _transaction_admin_apis(broker)
     )
     return dict(sorted(apis.items()))
 
 
 def _record_apis(broker: Broker) -> ApiTable:
-    """Return the APIs that write and read records, and look up or move the bounds of partitions."""
+    """Return the APIs that write and read records, and look up or move the bounds and sizes of partitions."""
     writer = produce.ProduceHandler(broker)
     reader = fetch.FetchHandler(broker)
     bounds = log_offsets.LogOffsetHandlers(broker.stream, broker.node.ports.slices)
@@ -125,6 +128,13 @@ def _record_apis(broker: Broker) -> ApiTable:
             error_response=fail_all(log_offsets.build_delete_records_response),
             retriable_code=NOT_LEADER,
             effect=Effect.TIMED_WRITE,
+        ),
+        ApiKey.DESCRIBE_LOG_DIRS: Api(
+            oldest=1,
+            newest=5,
+            handler=log_dirs.LogDirHandler(broker).describe_log_dirs,
+            error_response=log_dirs.describe_log_dirs_error,
+            retriable_code=TIMED_OUT,
         ),
         ApiKey.OFFSET_FOR_LEADER_EPOCH: Api(
             oldest=2,
@@ -371,6 +381,42 @@ def _transaction_apis(broker: Broker) -> ApiTable:
             handler=handlers.end_txn,
             error_response=transactions.end_txn_error,
             retriable_code=NO_COORDINATOR,
+            effect=Effect.WRITE,
+        ),
+    }
+
+
+def _transaction_admin_apis(broker: Broker) -> ApiTable:
+    """Return the APIs that inspect producers and transactions, and abort a transaction."""
+    admin = transaction_admin.TransactionAdminHandlers(broker)
+    return {
+        ApiKey.DESCRIBE_PRODUCERS: Api(
+            oldest=0,
+            newest=0,
+            handler=admin.describe_producers,
+            error_response=fail_all(transaction_admin.build_describe_producers_response),
+            retriable_code=NOT_LEADER,
+        ),
+        ApiKey.DESCRIBE_TRANSACTIONS: Api(
+            oldest=0,
+            newest=0,
+            handler=admin.describe_transactions,
+            error_response=fail_all(transaction_admin.build_describe_transactions_response),
+            retriable_code=NOT_COORDINATOR,
+        ),
+        ApiKey.LIST_TRANSACTIONS: Api(
+            oldest=0,
+            newest=2,
+            handler=admin.list_transactions,
+            error_response=transaction_admin.list_transactions_error,
+            retriable_code=ErrorCode.coordinator_load_in_progress,
+        ),
+        ApiKey.WRITE_TXN_MARKERS: Api(
+            oldest=1,
+            newest=1,
+            handler=admin.write_txn_markers,
+            error_response=fail_all(transaction_admin.build_write_txn_markers_response),
+            retriable_code=NOT_LEADER,
             effect=Effect.WRITE,
         ),
     }

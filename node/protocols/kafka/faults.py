@@ -24,7 +24,7 @@ A Kafka broker enforces a quota not with an error but by holding the connection,
 OPERATION_NAMES = {int(key): key.name.title().replace("_", "") for key in ApiKey}
 """The name of each API by its key, as the protocol's documentation spells it, such as "ListOffsets"."""
 
-WITHOUT_RETRIABLE_ERROR = (ApiKey.METADATA, ApiKey.DESCRIBE_CLUSTER, ApiKey.DESCRIBE_CONFIGS)
+WITHOUT_RETRIABLE_ERROR = (ApiKey.METADATA, ApiKey.DESCRIBE_CLUSTER, ApiKey.DESCRIBE_CONFIGS, ApiKey.DESCRIBE_LOG_DIRS)
 """Kafka answers these from the broker's memory, so they fail only with their connection. So does an injected error."""
 
 NAMING_FIELDS = (
@@ -48,6 +48,8 @@ LISTING_FIELDS = (
     "group_ids",
     "coordinator_keys",
     "subscribed_topic_names",
+    "transactional_ids",
+    "markers",
 )
 """The fields that contain a list of resources. Each row is either a name or a struct with fields of its own."""
 
@@ -65,5 +67,7 @@ def resources_of(request: object) -> list[str]:
 
 def with_throttle_time(response: Any) -> Entity:
     """Return a response that reports the time for which its request was held."""
-    throttled: Entity = replace(response, throttle_time=i32Timedelta.parse(timedelta(seconds=THROTTLE_S)))
+    throttle_time = i32Timedelta.parse(timedelta(seconds=THROTTLE_S))
+    has_field = hasattr(response, "throttle_time")  # That of WriteTxnMarkers has none.
+    throttled: Entity = replace(response, throttle_time=throttle_time) if has_field else response
     return throttled

@@ -276,6 +276,26 @@ DECLARATIONS: Mapping[int, Declaration] = MappingProxyType(
             )
         ),
         ApiKey.CONSUMER_GROUP_DESCRIBE: Declaration(honoured=("group_ids", "include_authorized_operations")),
+        ApiKey.DESCRIBE_LOG_DIRS: Declaration(honoured=("topics.topic", "topics.partitions")),
+        ApiKey.DESCRIBE_PRODUCERS: Declaration(honoured=("topics.name", "topics.partition_indexes")),
+        ApiKey.DESCRIBE_TRANSACTIONS: Declaration(honoured=("transactional_ids",)),
+        ApiKey.LIST_TRANSACTIONS: Declaration(
+            honoured=("state_filters", "producer_id_filters", "duration_filter", "transactional_id_pattern")
+        ),
+        ApiKey.WRITE_TXN_MARKERS: Declaration(
+            honoured=(
+                "markers.producer_id",
+                "markers.producer_epoch",
+                "markers.topics.name",
+                "markers.topics.partition_indexes",
+            ),
+            restricted={
+                "markers.transaction_result": Restriction(
+                    lambda commits: not commits, "false (abort), because only its producer can commit a transaction"
+                )
+            },
+            no_effect={"markers.coordinator_epoch": "The current coordinator aborts, so no earlier one can interfere."},
+        ),
     }
 )
 

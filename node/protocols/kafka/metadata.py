@@ -6,7 +6,7 @@ stored in a shard, which is a Raft group, and the shard's leader is reported as 
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence, Set
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from uuid import UUID
 
@@ -32,7 +32,7 @@ from tenfold.node.engines.stream.assignors import TopicLayout
 from tenfold.node.protocols.kafka import broker_configs
 from tenfold.node.protocols.kafka.acls import CLUSTER_OPERATIONS, TOPIC_OPERATIONS, authorized_operations
 from tenfold.node.protocols.kafka.api import Caller
-from tenfold.node.protocols.kafka.broker import NO_BROKER, Broker, broker_id
+from tenfold.node.protocols.kafka.broker import NO_BROKER, Broker, ReplicaSet, broker_id
 from tenfold.node.protocols.kafka.errors import Disconnect, KafkaError
 from tenfold.node.protocols.kafka.messages import NO_THROTTLE, convert
 from tenfold.node.protocols.kafka.topic_ids import names_by_id
@@ -149,13 +149,14 @@ class MetadataHandler:
         }
         leaders = await self._broker.leaders(key for topic_keys in keys.values() for key in topic_keys)
         live_ids = self._broker.live_broker_ids()
+        replicas = {shard: self._broker.replica_set(shard, leader, live_ids) for shard, leader in leaders.items()}
         return {
             name: MetadataResponseTopic(
                 name=TopicName(name),
                 topic_id=UUID(bytes=layouts[name].topic_id),
                 error_code=ErrorCode.none,
                 partitions=tuple(
-                    self._describe_partition(index, key, leaders, live_ids) for index, key in enumerate(topic_keys)
+                    self._describe_partition(index, key, leaders, replicas) for index, key in enumerate(topic_keys)
                 ),
                 topic_authorized_operations=operations,
             )
@@ -163,23 +164,22 @@ class MetadataHandler:
         }
 
     def _describe_partition(
-        self, partition: int, key: bytes, leaders: Mapping[int, BrokerId], live_ids: Set[BrokerId]
+        self, partition: int, key: bytes, leaders: Mapping[int, BrokerId], replicas: Mapping[int, ReplicaSet]
     ) -> MetadataResponsePartition:
-        """Describe a partition. Its leader epoch is the Raft term, and every live replica counts as in sync.
+        """Describe a partition. Its leader epoch is the Raft term.
 
-        `key` is the partition's key, which decides its shard. `leaders` has the leader of each shard, and `live_ids`
-        the brokers that are up.
+        `key` is the partition's key, which decides its shard. `leaders` and `replicas` are by shard.
         """
-        replica_ids = self._broker.replica_ids(key)
-        leader = leaders[self._broker.shard_of(key)]
+        shard = self._broker.shard_of(key)
+        leader = leaders[shard]
         return MetadataResponsePartition(
             partition_index=i32(partition),
             error_code=ErrorCode.leader_not_available if leader == NO_BROKER else ErrorCode.none,
             leader_id=leader,
             leader_epoch=i32(self._broker.leader_epoch(key, leader)),
-            replica_nodes=tuple(replica_ids),
-            isr_nodes=tuple(node for node in replica_ids if node in live_ids),
-            offline_replicas=tuple(node for node in replica_ids if node not in live_ids),
+            replica_nodes=replicas[shard].all,
+            isr_nodes=replicas[shard].in_sync,
+            offline_replicas=replicas[shard].offline,
         )
 
 

@@ -77,9 +77,9 @@ class ConfigHandlers:
     async def _topic_configs(self, topic: str) -> list[ConfigEntry]:
         """Return every supported config with its default and the topic's own value."""
         stored = await require_topic(self._broker, topic)
-        overrides = configs.overrides(stored.settings)
+        overrides, defaults = configs.overrides(stored.settings), configs.defaults(self._broker.write_quorum)
         return [
-            ConfigEntry(name, config.type, config.default, overrides.get(name), config.documentation)
+            ConfigEntry(name, config.type, defaults[name], overrides.get(name), config.documentation)
             for name, config in TOPIC_CONFIGS.items()
         ]
 
@@ -105,6 +105,7 @@ class ConfigHandlers:
             ConfigEntry("node.id", ConfigType.INT, node_id),
             *changeable,
             ConfigEntry("default.replication.factor", ConfigType.INT, str(len(self._broker.replica_ids(CATALOG_KEY)))),
+            ConfigEntry(configs.MIN_IN_SYNC, ConfigType.INT, str(self._broker.write_quorum)),
             *(ConfigEntry(name, kind, value) for name, (kind, value) in broker_configs.FIXED.items()),
         ]
 

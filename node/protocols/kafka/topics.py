@@ -74,7 +74,7 @@ class TopicHandlers:
             error_message=None,
             num_partitions=i32(partitions),
             replication_factor=i16(replicas),
-            configs=_describe_configs(configs.overrides(settings)),
+            configs=_describe_configs(configs.overrides(settings), self._broker.write_quorum),
         )
         if request.validate_only:
             return result
@@ -147,17 +147,17 @@ def _topics_to_delete(request: DeleteTopicsRequest) -> Sequence[DeleteTopicState
     return request.topics if names is None else [DeleteTopicState(name=name, topic_id=None) for name in names]
 
 
-def _describe_configs(overrides: Mapping[str, str]) -> tuple[CreatableTopicConfigs, ...]:
+def _describe_configs(overrides: Mapping[str, str], write_quorum: int) -> tuple[CreatableTopicConfigs, ...]:
     """Return all configs of a new topic, as the response to CreateTopics lists them."""
     return tuple(
         CreatableTopicConfigs(
             name=name,
-            value=configs.value_of(overrides, name),
+            value=overrides.get(name, default),
             read_only=False,
             config_source=configs.SOURCE_TOPIC if name in overrides else configs.SOURCE_DEFAULT,
             is_sensitive=False,
         )
-        for name in configs.TOPIC_CONFIGS
+        for name, default in configs.defaults(write_quorum).items()
     )
 
 

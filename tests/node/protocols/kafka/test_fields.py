@@ -56,6 +56,7 @@ REFUSED = MappingProxyType(
         (ApiKey.JOIN_GROUP, "protocol_type"): ("", ErrorCode.inconsistent_group_protocol),
         (ApiKey.DESCRIBE_CLUSTER, "endpoint_type"): (2, ErrorCode.mismatched_endpoint_type),
         (ApiKey.INIT_PRODUCER_ID, "transactional_id"): ("", ErrorCode.invalid_request),
+        (ApiKey.WRITE_TXN_MARKERS, "markers.transaction_result"): (True, ErrorCode.invalid_request),
     }
 )
 
@@ -66,7 +67,9 @@ async def test_the_dispatch_refuses_each_restricted_field():
     }
     async with kafka_world() as kafka:
         for (key, path), (value, error) in REFUSED.items():
-            request = await valid_request(kafka, key, path) | {path: value}
+            request = await valid_request(kafka, key, path)
+            rows, _, name = path.rpartition(".")
+            (request[rows][0] if rows else request)[name] = value
             assert await kafka.error(key, **request) == error, path
 
 
@@ -117,6 +120,8 @@ async def valid_request(kafka, key, name):
         ApiKey.DESCRIBE_CONFIGS: {"resources": [resource]},
         ApiKey.ALTER_CONFIGS: {"resources": [resource]},
         ApiKey.CREATE_PARTITIONS: {"topics": [{"name": name, "count": 2}]},
+        ApiKey.DESCRIBE_LOG_DIRS: {"topics": [{"topic": "in", "partitions": [0]}]},
+        ApiKey.WRITE_TXN_MARKERS: {"markers": [partitions]},
         ApiKey.DELETE_GROUPS: {"groups_names": [name]},
         ApiKey.INCREMENTAL_ALTER_CONFIGS: {"resources": [resource]},
     }.get(key, partitions)

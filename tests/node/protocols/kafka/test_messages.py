@@ -23,6 +23,8 @@ ONE_ERROR_PER_PARTITION = {
     ApiKey.ADD_PARTITIONS_TO_TXN,
     ApiKey.TXN_OFFSET_COMMIT,
     ApiKey.OFFSET_DELETE,
+    ApiKey.DESCRIBE_PRODUCERS,
+    ApiKey.WRITE_TXN_MARKERS,
 }
 ONE_ERROR_PER_REQUEST = {
     ApiKey.FIND_COORDINATOR,
@@ -34,6 +36,8 @@ ONE_ERROR_PER_REQUEST = {
     ApiKey.ADD_OFFSETS_TO_TXN,
     ApiKey.END_TXN,
     ApiKey.DESCRIBE_CLUSTER,
+    ApiKey.DESCRIBE_LOG_DIRS,
+    ApiKey.LIST_TRANSACTIONS,
     ApiKey.CONSUMER_GROUP_HEARTBEAT,
 }
 
@@ -58,5 +62,8 @@ def test_an_error_is_reported_for_every_row_in_every_version():
                 assert codes.pop(0) == 0, "an error for the whole response is reserved for bootstrapping again"
             if key == ApiKey.FETCH and version >= 7:
                 assert codes.pop(0) == 0, "the Java client takes an error for the whole response as one of its session"
+            if key == ApiKey.DESCRIBE_LOG_DIRS and version < 3:
+                assert not response.results, "only the missing directory can show the error"
+                continue
             assert set(codes) == {ERROR}, response
             assert len(codes) >= row_count(key, version), response
