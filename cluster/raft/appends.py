@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from tenfold.cluster.raft import heartbeat, thrift
+from tenfold.cluster.raft import contradictions, heartbeat, thrift
 from tenfold.cluster.raft.messages import Message
 from tenfold.cluster.raft.progress import PROBE, REPLICATE, Progress
 from tenfold.cluster.raft.state import APPEND, SNAPSHOT, LeaderState, State, send_as_leader
@@ -31,6 +31,7 @@ def replicate(state: State, leadership: LeaderState) -> None:
                 _send_missing(state, leadership, peer, progress)
         elif progress.state is PROBE and not progress.paused and progress.match < last_index:
             progress.paused = True
+            progress.compared_index = 0  # Any probe may be the first that arrives, so each has the fingerprints.
             _send_append(state, leadership, peer, progress)
 
 
@@ -99,6 +100,7 @@ def _send_append(state: State, leadership: LeaderState, peer: int, progress: Pro
         entries,
         hint_index=heartbeat.catch_up_index(state, leadership),
         context=state.stamp,
+        fingerprints=contradictions.unsent_fingerprints(state, leadership, progress),
     )
     send_as_leader(state, message)
     progress.sent_stamp = progress.append_stamp = state.stamp
@@ -122,5 +124,7 @@ def _send_snapshot(state: State, peer: int, progress: Progress) -> None:
     term = state.log.term_at(index)
     assert term is not None, "the base never passes the applied index"
     progress.become_snapshot(index)
-    configuration = state.configurations.applied
-    send_as_leader(state, Message(SNAPSHOT, state.replica, peer, state.term, index, term, configuration=configuration))
+    message = Message(SNAPSHOT, state.replica, peer, state.term, index, term)
+    message.configuration = state.configurations.applied
+    message.fingerprints = state.fingerprints.encode_applied()
+    send_as_leader(state, message)

@@ -3,12 +3,16 @@
 A node whose folder was replaced by an older copy cannot tell from its own files. It has forgotten entries and votes,
 and if it helps to elect a leader, the shard gets a second history. The replica that meets such a contradiction raises
 `Contradiction`, and its driver quarantines it. The node's other replicas go on.
+
+Two histories can agree in their indexes and terms, and then only their fingerprints differ (see `fingerprints.py`).
 """
 
 from __future__ import annotations
 
+from tenfold.cluster.raft.fingerprints import ENTRIES_PER_FINGERPRINT
 from tenfold.cluster.raft.messages import NOBODY, Message
-from tenfold.cluster.raft.state import HEARTBEAT, State
+from tenfold.cluster.raft.progress import Progress
+from tenfold.cluster.raft.state import HEARTBEAT, LeaderState, State
 
 _SECOND_HISTORY = "an older copy of a node's folder may have taken part in an election"
 
@@ -24,6 +28,29 @@ def is_from_second_leader(state: State, message: Message) -> bool:
 
 def second_leader(state: State) -> Contradiction:
     return Contradiction(f"term {state.term} has two leaders; {_SECOND_HISTORY}")
+
+
+def unsent_fingerprints(state: State, leadership: LeaderState, progress: Progress) -> bytes:
+    """Return the fingerprints for the next message to a follower, or b"" if it has been sent the current ones.
+
+    They change only with the first entries of a term. They are sent again after each change of the follower's
+    replication state, because a message may have been lost, or the follower may have restarted with other files.
+    """
+    last_index = state.log.last_index
+    compared_index = progress.compared_index
+    if compared_index >= leadership.term_start + ENTRIES_PER_FINGERPRINT or compared_index == last_index:
+        return b""
+    progress.compared_index = last_index
+    return state.fingerprints.encode_recent(state.log.term_at(progress.next - 1) or 0)
+
+
+def check_fingerprints(state: State, message: Message) -> None:
+    """Check that this replica has the same history as its leader, whom a majority has elected."""
+    if term := state.fingerprints.first_conflict(message.fingerprints):
+        raise Contradiction(
+            f"acknowledged writes may be lost: its entries of term {term} differ from those of the leader of term "
+            f"{state.term}; {_SECOND_HISTORY}"
+        )
 
 
 def divergence_notice(state: State, follower: int) -> Message:

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from tenfold.cluster.raft import contradictions
 from tenfold.cluster.raft.configurations import CONFIG, Configurations
+from tenfold.cluster.raft.fingerprints import Fingerprints
 from tenfold.cluster.raft.messages import Entry, Message, SnapshotPoint
 from tenfold.cluster.raft.state import (
     APPEND_REPLY,
@@ -27,6 +28,8 @@ def follow_leader(state: State, message: Message) -> None:
     sender = message.sender
     if state.leader != sender and contradictions.is_from_second_leader(state, message):
         raise contradictions.second_leader(state)
+    if message.fingerprints:
+        contradictions.check_fingerprints(state, message)
     if state.role is not FOLLOWER:
         become_follower(state, state.term, sender)
     else:
@@ -135,7 +138,7 @@ def wants_snapshot(state: State, message: Message) -> bool:
     """Return whether the snapshot is for this replica, is from a current leader and has entries that the log lacks."""
     if message.receiver != state.replica or message.sender == state.replica or message.term < state.term:
         return False
-    if contradictions.is_from_second_leader(state, message):
+    if contradictions.is_from_second_leader(state, message) or state.fingerprints.first_conflict(message.fingerprints):
         return False
     return message.index > state.commit_index and state.log.term_at(message.index) != message.log_term
 
@@ -153,6 +156,7 @@ def on_snapshot(state: State, message: Message) -> None:
         state.log.reset(index, message.log_term)
         state.commit_index = state.applied_index = state.applying_index = index
         state.kept_bytes = 0
+        state.fingerprints = Fingerprints(state.log, message.fingerprints)
         assert message.configuration is not None, f"{message!r} does not say who votes"
         state.configurations = Configurations(message.configuration)
         activate_configuration(state)

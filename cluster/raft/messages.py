@@ -79,6 +79,9 @@ class Message:
     In APPEND and HEARTBEAT, `hint_index` is the leader's `catch_up_index`, and `context` is its stamp at the time of
     sending. The reply echoes the stamp, which confirms reads and extends the lease. `leaseless` means that the
     leader will base no lease on the reply. Older releases never set it.
+
+    `fingerprints` lets the receiver compare its history with the sender's (see `fingerprints.py`). Requests for votes,
+    snapshots and a leader's first messages to a follower have it. Releases up to 0.10.0 neither send nor read it.
     """
 
     kind: int
@@ -96,6 +99,7 @@ class Message:
     flag: bool = False
     configuration: Configuration | None = None
     leaseless: bool = False
+    fingerprints: bytes = b""
 
     def __repr__(self) -> str:
         parts = [f"{MessageKind(self.kind).name} {self.sender}->{self.receiver} term={self.term}"]

@@ -51,6 +51,7 @@ class Progress:
         "acked",
         "acknowledged_bytes",
         "append_stamp",
+        "compared_index",
         "inflight",
         "inflight_bytes",
         "match",
@@ -76,6 +77,7 @@ class Progress:
         self.append_stamp = 0  # the stamp of the latest append sent to it
         self.inflight: deque[tuple[int, int]] = deque()  # last index and bytes of each append, oldest first
         self.inflight_bytes = 0
+        self.compared_index = 0  # the leader's last index when it last sent its fingerprints in this state
         self.races_lost = 0  # races lost since its last win (see `thrift.py`)
 
     def __repr__(self) -> str:
@@ -95,6 +97,7 @@ class Progress:
         self.state = state
         self.paused = False
         self.snapshot = 0
+        self.compared_index = 0
         self.inflight.clear()
         self.inflight_bytes = 0
 

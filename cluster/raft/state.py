@@ -17,6 +17,7 @@ from dataclasses import InitVar, dataclass, field
 from tenfold.cluster.ports import Random
 from tenfold.cluster.raft.configuration import Configuration
 from tenfold.cluster.raft.configurations import Configurations
+from tenfold.cluster.raft.fingerprints import Fingerprints
 from tenfold.cluster.raft.log import RaftLog
 from tenfold.cluster.raft.messages import (
     LEADERSHIP_LOST,
@@ -102,6 +103,8 @@ class State:
     term: int = 0
     vote: int = NOBODY
     log: RaftLog
+    applied_fingerprints: InitVar[bytes] = b""  # as stored with the state
+    fingerprints: Fingerprints = field(init=False)
     durable_term: int = 0
     handed_term: int = 0
     handed_vote: int = NOBODY
@@ -145,7 +148,7 @@ class State:
     alone: bool = False  # this replica is a quorum by itself
     configurations: Configurations = field(init=False)  # the applied one and all later ones in the log
 
-    def __post_init__(self, hard_state: HardState) -> None:
+    def __post_init__(self, hard_state: HardState, applied_fingerprints: bytes) -> None:
         """Restore the volatile state from what was read from disk, and start the election timer."""
         log = self.log
         applied_index = self.applied_index
@@ -161,6 +164,7 @@ class State:
         self.kept_bytes = log.size_of(log.base_index + 1, applied_index + 1)
         if hard_state.term:  # it may have acknowledged a leader just before stopping, so it keeps that promise
             self.heard_elapsed = self.lease_elapsed = 0
+        self.fingerprints = Fingerprints(log, applied_fingerprints)
         self.configurations = Configurations(self.configuration)
         self.configurations.push_from(map(log.entry_at, range(applied_index + 1, log.last_index + 1)))
         activate_configuration(self)

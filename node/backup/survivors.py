@@ -9,7 +9,7 @@ therefore neither votes nor serves.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from operator import attrgetter
 from pathlib import Path
@@ -25,6 +25,7 @@ from tenfold.node.backup.file_format import BackupWriter, ShardHeading
 from tenfold.node.backup.freeze import has_quorum
 from tenfold.node.placement import cluster_map
 from tenfold.node.replication.state_machine.applier import Applier
+from tenfold.node.replication.state_machine.interface import EffectMismatch
 from tenfold.node.services.registry import discover_services
 from tenfold.node.storage import evidence
 from tenfold.node.storage.disk import RealDisk, boot_id
@@ -143,6 +144,11 @@ class StoppedNode:
         copy = self._damaged_logs.get(state.shard)
         if replay.log.quarantine and copy is not None and copy.log.replica == replay.log.replica:
             entries = max(entries or [], self._entries_after(state, copy) or [], key=len)
+        if replay.log.quarantine and entries:
+            trial = self._open_state(state.shard, StateBatch())
+            with suppress(EffectMismatch):  # The damage may be in the state.
+                _apply(entries, trial)
+            entries = entries[: trial.applied_index - state.applied_index]
         return None if replay.log.quarantine and not entries else entries
 
     @staticmethod
@@ -198,12 +204,7 @@ class StoppedNode:
         acknowledged them.
         """
         state = self._open_state(shard, batch)
-        machines = {name: service.machine() for name, service in discover_services(DEFAULT).items()}
-        applier = Applier(shard, machines, DEFAULT)
-        applier.load(state.view, state.time_ms)
-        for entry in self._unapplied_entries(state) or []:
-            applier.apply(entry, want_results=False)
-            state.set_applied(entry.index, entry.term, applier.time_ms)
+        _apply(self._unapplied_entries(state) or [], state)
         return state
 
     def database(self, shard: int) -> ReadView:
@@ -219,6 +220,16 @@ class StoppedNode:
         with writer.section(ShardHeading(shard, state.applied_index, state.applied_term, state.time_ms)):
             for chunk in _encode_chunks((key[len(prefix) :], value) for key, value in pairs):
                 writer.write(chunk)
+
+
+def _apply(entries: Iterable[Entry], state: ShardState) -> None:
+    """Apply entries to the state's batch. Raises EffectMismatch at the first one that does not fit."""
+    machines = {name: service.machine() for name, service in discover_services(DEFAULT).items()}
+    applier = Applier(state.shard, machines, DEFAULT)
+    applier.load(state.view, state.time_ms)
+    for entry in entries:
+        applier.apply(entry, want_results=False)
+        state.set_applied(entry.index, entry.term, applier.time_ms)
 
 
 def _encode_chunks(pairs: Iterable[tuple[bytes, bytes]]) -> Iterator[bytes]:

@@ -184,6 +184,8 @@ class ElectionHistory:
             return f"it has already voted for {'itself' if core.vote == core.replica else self._name_of(core.vote)}"
         if not is_later_term and core.leader != NOBODY:
             return f"it already follows {self._name_of(core.leader)}"
+        if term := core.fingerprints.first_conflict(request.fingerprints):
+            return f"its entries of term {term} differ from the candidate's, so the two have different histories"
         if not election.up_to_date(core, request):
             return (
                 f"its log is newer: it ends with entry {core.log.last_index} of term {core.log.last_term}, "

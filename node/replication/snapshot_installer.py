@@ -394,7 +394,7 @@ class SnapshotInstaller:
             raise TenfoldError(Code.OVERLOADED, "the state engine is stalled")
         assert not replica.to_apply, "committed entries are applied before a job runs"
         assert message.configuration is not None, "a snapshot carries the configuration at its index"
-        snapshot.sink.commit(message.index, message.log_term, time_ms, message.configuration)
+        snapshot.sink.commit(message.index, message.log_term, time_ms, message.configuration, message.fingerprints)
         for use in preloaded:
             use()
         replica.applier.load(replica.state.view, time_ms)

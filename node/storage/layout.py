@@ -2,6 +2,7 @@
 
     h <shard>                                 -> Header
     i <shard>                                 -> the Raft configuration as of the applied index
+    i <shard> f                               -> the fingerprints of the applied terms (cluster/raft/fingerprints.py)
     d <shard> <generation> <service> / <key>  -> value
 
 Numbers in keys are big-endian, so the keys of a shard are contiguous.
@@ -73,6 +74,11 @@ def header_key(shard: int) -> bytes:
 
 def configuration_key(shard: int) -> bytes:
     return b"i" + shard.to_bytes(2, "big")
+
+
+def fingerprints_key(shard: int) -> bytes:
+    """Return a key below the configuration's, so that every release deletes it with the shard."""
+    return configuration_key(shard) + b"f"
 
 
 def data_prefix(shard: int, generation: int) -> bytes:

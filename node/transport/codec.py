@@ -13,7 +13,7 @@ from tenfold.cluster.raft.messages import Entry, Message
 from tenfold.proto.gen import peer_pb2
 
 FIELDS_BYTES_MAX = 128
-"""The maximum size of a RaftMessage without entries and configuration.
+"""The maximum size of a RaftMessage without entries, configuration and fingerprints.
 
 It covers the length prefix, nine 64-bit numbers, two 32-bit numbers and three flags.
 """
@@ -60,6 +60,8 @@ def fill_wire_message(wire: peer_pb2.RaftMessage, shard: int, message: Message) 
         wire.configuration = message.configuration.encode()
     if message.leaseless:
         wire.leaseless = True
+    if message.fingerprints:
+        wire.fingerprints = message.fingerprints
 
 
 def from_wire(wire: peer_pb2.RaftMessage) -> Message:
@@ -88,6 +90,7 @@ def from_wire(wire: peer_pb2.RaftMessage) -> Message:
         wire.flag,
         Configuration.decode(wire.configuration) if wire.configuration else None,
         wire.leaseless,
+        wire.fingerprints,
     )
 
 
@@ -96,6 +99,8 @@ def size_upper_bound(message: Message) -> int:
     size = FIELDS_BYTES_MAX
     if message.configuration is not None:
         size += ENTRY_BYTES_MAX + len(message.configuration.encode())
+    if message.fingerprints:
+        size += ENTRY_BYTES_MAX + len(message.fingerprints)
     for entry in message.entries:
         size += ENTRY_BYTES_MAX + len(entry.payload)
     return size

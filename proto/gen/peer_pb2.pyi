@@ -313,6 +313,7 @@ class RaftMessage(_message.Message):
     FLAG_FIELD_NUMBER: _builtins.int
     CONFIGURATION_FIELD_NUMBER: _builtins.int
     LEASELESS_FIELD_NUMBER: _builtins.int
+    FINGERPRINTS_FIELD_NUMBER: _builtins.int
     shard: _builtins.int
     kind: _builtins.int
     sender: _builtins.int
@@ -331,6 +332,8 @@ class RaftMessage(_message.Message):
     """SNAPSHOT: the configuration at its index (cluster/raft/configuration.py)"""
     leaseless: _builtins.bool
     """APPEND, HEARTBEAT: the leader will base no lease on the reply"""
+    fingerprints: _builtins.bytes
+    """of the sender's terms (cluster/raft/fingerprints.py); releases up to 0.10.0 send none"""
     @_builtins.property
     def entries(self) -> _containers.RepeatedCompositeFieldContainer[Global___RaftEntry]:
         """indexes index+1, index+2, ..."""
@@ -354,10 +357,11 @@ class RaftMessage(_message.Message):
         flag: _builtins.bool = ...,
         configuration: _builtins.bytes = ...,
         leaseless: _builtins.bool = ...,
+        fingerprints: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "configuration", b"configuration", "context", b"context", "entries", b"entries", "flag", b"flag", "hint_index", b"hint_index", "hint_term", b"hint_term", "index", b"index", "kind", b"kind", "leaseless", b"leaseless", "log_term", b"log_term", "receiver", b"receiver", "reject", b"reject", "sender", b"sender", "shard", b"shard", "term", b"term"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "configuration", b"configuration", "context", b"context", "entries", b"entries", "fingerprints", b"fingerprints", "flag", b"flag", "hint_index", b"hint_index", "hint_term", b"hint_term", "index", b"index", "kind", b"kind", "leaseless", b"leaseless", "log_term", b"log_term", "receiver", b"receiver", "reject", b"reject", "sender", b"sender", "shard", b"shard", "term", b"term"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

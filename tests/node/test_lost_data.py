@@ -6,6 +6,9 @@ from dataclasses import replace
 import pytest
 import structlog
 
+from tenfold.cluster.raft.state import NEVER
+from tenfold.node.backup.survivors import StoppedNode
+from tenfold.node.storage.identity import Identity
 from tenfold.node.transport.sighting import Sighting
 from tests.node.cluster_world import FAST, ClusterWorld, first_replica
 
@@ -183,15 +186,116 @@ async def test_a_loss_that_no_witness_could_prevent_is_reported_and_fails_no_nod
     assert "acknowledged writes are lost" in reasons()[0]
 
 
+async def forget_an_election(world, first_writes, later_writes):
+    """Stop all nodes. n1 has one history, and n2 and n3 have another with the same leader and term."""
+    world.limits = replace(world.limits, log_entries_kept_max=50)
+
+    async def write_history(follower, value, writes):
+        await world.start_all("n2", follower)
+        core = first_replica(world.nodes[follower]).core
+        core.committed_elsewhere = (NEVER, NEVER)  # It votes, but wins no election.
+        await world.wait_for_leader()
+        core.committed_elsewhere = (0, 0)
+        for _ in range(writes):
+            await world.put(b"name", value)
+        leader = await world.wait_for_leader()
+        leadership = leader.config.node, first_replica(leader).core.term
+        await world.advance_time(0.1)
+        await world.kill("n2", follower)
+        return leadership
+
+    await world.put(b"name", b"start")
+    await world.advance_time(0.5)
+    await world.kill("n1", "n2", "n3")
+    copy = deepcopy((world.disks["n2"], world.states["n2"]))
+    first_leadership = await write_history("n1", b"first", first_writes)
+    world.disks["n2"], world.states["n2"] = copy
+    assert await write_history("n3", b"second", later_writes) == first_leadership
+
+
 @pytest.mark.long
-@pytest.mark.parametrize("later_writes", [1, 100])
-async def test_a_forgotten_election_fails_no_node(world, later_writes):
-    """Both histories can have the same term, and Raft then cannot tell them apart (see docs/guides/damage.md)."""
-    await roll_back_without_witness(world)
-    await write_second_history(world, later_writes)
-    await world.advance_time(2)
-    await world.put(b"last", b"value")
-    assert not any(node.stopped.done() for node in world.nodes.values())
+@pytest.mark.parametrize("writes", [(1, 1), (1, 100), (5, 3), (100, 1), (100, 100)], ids=str)
+@pytest.mark.parametrize("has_leader", [True, False])
+async def test_the_minority_of_a_forgotten_election_is_rebuilt(world, reasons, writes, has_leader):
+    await forget_an_election(world, *writes)
+    await world.start_all("n2", "n3")
+    if has_leader:
+        await world.wait_for_leader()
+    await world.start_all("n1")
+    await world.wait_until_healthy()
+    assert (await world.get(b"name")).value == b"second"
+    assert reasons() and all("differ from those of the leader" in reason for reason in reasons())
+
+
+@pytest.mark.long
+async def test_two_replicas_with_different_histories_wait_for_the_third(world, reasons):
+    await forget_an_election(world, 5, 3)
+    await world.start_all("n1", "n3")
+    await world.advance_time(5)
+    assert world.leader(1) is None
+    ballots = first_replica(world.nodes["n3"]).elections.records(0).ballots
+    assert any("different histories" in ballot.refusal for ballot in ballots)
+    assert not any(1 in node.shards.quarantined for node in world.nodes.values())
+    await world.start_all("n2")
+    await world.wait_until_healthy()
+    assert (await world.get(b"name")).value == b"second"
+
+
+@pytest.mark.long
+async def test_fingerprints_survive_a_snapshot_and_a_restart(world, reasons):
+    world.limits = replace(world.limits, log_entries_kept_max=8)
+    await world.put(b"key-0", b"old")
+    await world.kill("n3")
+    await world.restart("n1", "n2")
+    await world.fill(100)
+    await world.start_all("n3")
+    await world.wait_until_healthy()
+    assert world.nodes["n3"].snapshots.installer.installed
+    await world.restart("n3")
+    await world.wait_until_healthy()
+    (stored,) = {first_replica(node).state.fingerprints for node in world.nodes.values()}
+    assert stored and reasons() == []
+
+
+def damage_pages(node):
+    """Change every page of the shard database, as a fault in memory would before any checksum is computed."""
+    replica = first_replica(node)
+    view = replica.state.view("txn")
+    for key, page in list(view.scan(b"p", b"q")):
+        view.put(key, page[::-1])
+    replica.applier.machines["txn"].load(view)
+
+
+@pytest.mark.long
+async def test_a_replica_whose_pages_do_not_apply_is_rebuilt(world, reasons):
+    async with world.client() as client:
+        await client.queue.send("jobs", "first")
+        await world.advance_time(0.5)
+        damage_pages(await world.follower())
+        await client.queue.send("jobs", "second")
+        await world.wait_until_healthy()
+    (reason,) = reasons()
+    assert "does not apply to its state" in reason
+
+
+@pytest.mark.long
+async def test_a_majority_whose_pages_do_not_apply_keeps_its_data_for_a_recovery(world):
+    async with world.client() as client:
+        await client.queue.send("jobs", "first")
+        await world.advance_time(0.5)
+        leader = await world.wait_for_leader()
+        followers = {name: node for name, node in world.nodes.items() if node is not leader}
+        for follower in followers.values():
+            damage_pages(follower)
+        await client.queue.send("jobs", "second")
+    await world.advance_time(10)
+    assert all(1 in node.shards.quarantined and not node.stopped.done() for node in followers.values())
+    last_index = first_replica(leader).core.log.last_index
+    for name, node in followers.items():
+        await world.stop(name)
+        identity = Identity(node.config.cluster, name)
+        replicas = StoppedNode(name, world.states[name].attach(), world.disks[name].attach(), identity).replicas()
+        assert 0 < replicas[1].last_index < last_index
 
 
 async def test_an_older_copy_of_one_incarnation_file_costs_no_replica(world, reasons):

@@ -17,6 +17,8 @@ import lz4.block
 import zstandard
 from xxhash import xxh3_64_digest
 
+from tenfold.node.replication.state_machine.interface import EffectMismatch
+
 PAGE_BYTES = 4096
 ZERO_PAGE = bytes(PAGE_BYTES)
 CHECKSUM_BYTES = 8
@@ -51,8 +53,8 @@ PIECES_MAX = 16
 _split_into_pieces = struct.Struct(f"{PIECE_BYTES}s" * (PAGE_BYTES // PIECE_BYTES)).unpack
 
 
-class DeltaMismatch(Exception):
-    """A delta does not fit the replica's pages: the replica has diverged, or its data is damaged. It must stop."""
+class DeltaMismatch(EffectMismatch):
+    """A delta does not fit the replica's pages: the replica has diverged, or its data is damaged."""
 
 
 class DeltaHeader(NamedTuple):
@@ -100,21 +102,24 @@ def encode(
 def decode(delta: bytes, read_pages: Callable[[Iterable[int]], list[bytes]]) -> dict[int, bytes]:
     """Return the pages that `delta` writes, by page number. `read_pages` returns the pages that they replace.
 
-    Raises DeltaMismatch, or an error of the compression library, if the replaced pages differ from the leader's.
+    Raises DeltaMismatch if the replaced pages differ from the leader's.
     """
     count_and_flag = DeltaHeader(*DELTA_HEADER.unpack_from(delta)).changed_count_and_flag
     count = count_and_flag & COUNT_MASK
     numbers = struct.unpack_from(f">{count}I", delta, DELTA_HEADER.size)
     old_pages = read_pages(numbers)
     payload = delta[DELTA_HEADER.size + PAGE_NUMBER_BYTES * count :]
-    if count_and_flag & FLAG_LZ4:
-        new_pages = _decode_lz4(old_pages, payload)
-    elif not count:
-        new_pages = []
-    elif count_and_flag & FLAG_PIECES:
-        new_pages = _decode_pieces(old_pages, payload)
-    else:
-        new_pages = _decode_zstd(old_pages, payload)
+    try:
+        if count_and_flag & FLAG_LZ4:
+            new_pages = _decode_lz4(old_pages, payload)
+        elif not count:
+            new_pages = []
+        elif count_and_flag & FLAG_PIECES:
+            new_pages = _decode_pieces(old_pages, payload)
+        else:
+            new_pages = _decode_zstd(old_pages, payload)
+    except (lz4.block.LZ4BlockError, zstandard.ZstdError) as error:
+        raise DeltaMismatch(f"the delta cannot be decompressed with this replica's old pages ({error})") from error
     return dict(zip(numbers, new_pages, strict=True))
 
 

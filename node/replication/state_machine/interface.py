@@ -29,6 +29,10 @@ PULSE_BYTES_PER_KEY = 4096
 """A state machine that limits its pulses in bytes counts this many as one key."""
 
 
+class EffectMismatch(Exception):
+    """The changes that a leader has logged do not fit this replica's state, which has diverged or is damaged."""
+
+
 @dataclass(slots=True, eq=False)
 class Stamp:
     """The context in which a command is applied."""
@@ -140,4 +144,7 @@ class LeaderExecutedMachine(StateMachine, Protocol):
         """
 
     def take(self, delta: bytes, view: View) -> None:
-        """Write a committed delta to `view`. Every replica calls this, including the leader."""
+        """Write a committed delta to `view`. Every replica calls this, including the leader.
+
+        Raises EffectMismatch, before anything is written, if the delta was built on another state.
+        """

@@ -40,6 +40,7 @@ def messages(draw):
         draw(numbers),
         draw(st.booleans()),
         draw(st.none() | configurations),
+        fingerprints=draw(st.binary(max_size=300)),
     )
 
 

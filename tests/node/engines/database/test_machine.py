@@ -4,8 +4,6 @@ import random
 from types import SimpleNamespace
 
 import pytest
-import zstandard
-from lz4.block import LZ4BlockError
 
 from tenfold.client import items
 from tenfold.cluster.errors import Code, TenfoldError
@@ -317,7 +315,7 @@ def test_delta_round_trip(allow_lz4):
         other |= {key: rng.randbytes(PAGE_BYTES) for key in list(other)[:1] if size}
         try:
             AppliedPages(other).apply(delta, other)
-        except (DeltaMismatch, zstandard.ZstdError, LZ4BlockError):
+        except DeltaMismatch:
             continue  # The replica has detected that its old pages differ.
         assert other == follower
 
