@@ -43,6 +43,11 @@ class DataKeyCipher:
         return self._ring
 
     @property
+    def ring(self) -> Ring:
+        """A copy of the master keys as they are now."""
+        return dict(self._load_keys())
+
+    @property
     def names(self) -> list[str]:
         """The names of the master keys, the newest last."""
         return [*self._load_keys()]

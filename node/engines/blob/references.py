@@ -88,7 +88,7 @@ class BodyReferences:
             raise s3_error(
                 "SlowDown", "the upload took longer than the grace period of garbage collection; upload the data again"
             )
-        if body.key and self._sql("SELECT 1 FROM retired WHERE master=?", (body.master,)).fetchone():
+        if body.key and self._is_retired(body.master):
             raise s3_error("SlowDown", "the master key was replaced during the upload; upload the data again")
         self._sql("INSERT INTO need VALUES(?,1,0)", (body.name,))
         if body.small:  # The inline data.
@@ -213,12 +213,20 @@ class BodyReferences:
         rows = self._sql(f"{select}<?1 UNION ALL {select}>?1 LIMIT ?2", (new_master, count))
         return [BlobBody(name=body, key=key, master=master) for body, key, master in rows]
 
-    def reseal_keys(self, bodies: Iterable[BlobBody], retired_masters: Iterable[str]) -> None:
-        """Retire the master keys in `retired_masters`, and store the resealed keys of `bodies`."""
+    def reseal_keys(self, bodies: Sequence[BlobBody], retired_masters: Iterable[str]) -> None:
+        """Retire the master keys in `retired_masters`, and store the resealed keys of `bodies`.
+
+        Raises CONDITION_FAILED if a body is sealed with a retired master key, which may be deleted already.
+        """
+        if retired := sorted(filter(self._is_retired, {body.master for body in bodies})):
+            raise TenfoldError(Code.CONDITION_FAILED, f"another rotation has replaced the master key {retired[0]}")
         for master in retired_masters:
             self._sql("INSERT OR IGNORE INTO retired VALUES(?)", (master,))
         for body in bodies:
             self._sql("UPDATE secret SET key=?, master=? WHERE body=?", (body.key, body.master, body.name))
+
+    def _is_retired(self, master: str) -> bool:
+        return self._sql("SELECT 1 FROM retired WHERE master=?", (master,)).fetchone() is not None
 
 
 def _names_as_json(bodies: Iterable[BlobBody]) -> str:

@@ -1,6 +1,7 @@
 """Files, settings and URLs of blobs, over real chunk files of three nodes."""
 
 import asyncio
+import itertools
 import json
 import os
 
@@ -205,6 +206,25 @@ async def test_an_interrupted_master_key_rotation_can_be_repeated(nodes, tmp_pat
     assert old not in keys.names and len(keys.names) == 1
     with pytest.raises(TenfoldError, match="SlowDown: the master key was replaced"):
         await blob.execute(BlobOp.PUT, "b-1", key="late", size=4, bodies=[late])
+    assert await blob.get("b-1", "k") == DATA
+
+
+@pytest.mark.parametrize("earlier_writes", [0, 1], ids=["before retiring", "with a resealed key in hand"])
+async def test_a_rotation_that_was_suspended_during_two_others_ends_and_loses_no_key(nodes, tmp_path, earlier_writes):
+    blob, suspended = nodes.client(), nodes.client()
+    await blob.put("b-1", "k", DATA)
+    run, writes = suspended.run, itertools.count()
+
+    async def run_after_two_rotations(*ops, **options):
+        number = next(writes)
+        assert number < 10, "the rotation does not end"
+        for _ in range(2 if number == earlier_writes else 0):
+            await rotate_local_cluster(blob, tmp_path, 1)
+        return await run(*ops, **options)
+
+    suspended.run = run_after_two_rotations
+    name, count = await rotate_local_cluster(suspended, tmp_path, 1)
+    assert ([name], count) == (MasterKeys(tmp_path / "master-keys").names, 0)
     assert await blob.get("b-1", "k") == DATA
 
 
