@@ -1,8 +1,8 @@
 """Advances the counters of a shard's SQLite database when it is restored from a backup.
 
-The restored database must never repeat a number that the original issued. There are three counters: the commit number,
-the sequence number of the *outbox* (operations that wait for delivery to other shards), and the sequence number of
-search documents. The ids that derive from time jump too; see id_time.py.
+The restored database must never repeat a number that the original issued. There are four counters: the commit number,
+the sequence number of the *outbox* (operations that wait for delivery to other shards), the sequence number of search
+documents, and ZooKeeper's zxid. The ids that derive from time jump too; see id_time.py.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from tenfold.cluster.ports import View
 from tenfold.node.engines.database.connection import ApplicationFactory, Connection
 from tenfold.node.engines.database.id_time import begin_era
 from tenfold.node.engines.database.pages import HEADER, HEADER_KEY, AppliedPages, PageStore
+from tenfold.node.engines.zookeeper.events import EventLog
 
 COMMITS_PER_SEARCH_SEQ = 1024
 """The sequence number of search documents has only 40 bits, so its floor is the commit number divided by this."""
@@ -23,7 +24,7 @@ SEARCH_SEQ_JUMP_MIN = 1 << 20
 def advance_counters(
     view: View, create_application: ApplicationFactory, floor: int, *, shard_ms: int, clock_ms: int
 ) -> None:
-    """Make all later commit numbers and outbox numbers greater than `floor`. This creates a database if there is none.
+    """Make later commit numbers, outbox numbers and zxids greater than `floor`. This creates a missing database.
 
     `view` is the database's part of the shard's state. It is written directly, not through the Raft log.
 
@@ -43,6 +44,7 @@ def advance_counters(
     try:
         _advance_autoincrement(connection, "outbox", floor)
         _advance_search_seq(connection, floor // COMMITS_PER_SEARCH_SEQ)
+        EventLog(connection.sqlite.execute).skip_to(floor)
         begin_era(connection.sqlite.execute, shard_ms, clock_ms)
         delta = pages.take_delta(bytes_max=math.inf)
     finally:

@@ -1,6 +1,7 @@
 """The log of the tree's recent changes, from which every node triggers its clients' watches.
 
-Events are numbered without gaps. A *zxid* numbers a transaction, so the events of a `multi` share one.
+Events are numbered without gaps. A *zxid* numbers a transaction, so the events of a `multi` share one. Zxids have
+gaps only where a backup was restored: programs use them as fencing tokens, so they skip those that may have been lost.
 """
 
 from __future__ import annotations
@@ -12,6 +13,8 @@ from tenfold.proto.gen.zookeeper_pb2 import ZkResults
 EVENTS_KEPT = 20_000
 TRIM_EVERY = 128
 PAGE_EVENTS_MAX = 128
+JUMP_WITHOUT_FLOOR = 1 << 30
+"""How far the zxid jumps at a restore if it has overtaken the floor."""
 
 
 class EventLog:
@@ -46,6 +49,19 @@ class EventLog:
             if self.last_event % TRIM_EVERY == 0:
                 self._sql("DELETE FROM zk_event WHERE number<=?", (self.last_event - EVENTS_KEPT,))
         self._pending.clear()
+
+    def skip_to(self, floor: int) -> None:
+        """Make later zxids greater than `floor`, and far greater than the current one, by an event for no watch."""
+        self.zxid = floor if floor > self.zxid else self.zxid + JUMP_WITHOUT_FLOOR
+        self.add(Event.ACL_CHANGED, "/")
+        self.commit()
+
+    def is_lost(self, zxid: int) -> bool:
+        """Return whether a restore has undone the transaction with this zxid, as far as the kept events show."""
+        nearest = self._sql("SELECT zxid FROM zk_event WHERE zxid<=? ORDER BY number DESC LIMIT 1", (zxid,)).get
+        if nearest is None:
+            return zxid > 0 and self.last_event <= EVENTS_KEPT
+        return bool(nearest != zxid)
 
     def read_page(self, after_event: int, results: ZkResults) -> None:
         """Add the oldest events that are kept and follow `after_event` to `results`."""

@@ -35,7 +35,7 @@ def create(tree: Tree, request: ZkRequest, caller: ZkCaller, result: ZkResult) -
 def resume(tree: Tree, request: ZkRequest, caller: ZkCaller, result: ZkResult) -> None:
     """Move a session to a new connection. It counts as expired if it has seen changes that a restore has undone."""
     password = tree.sql("SELECT password FROM zk_session WHERE id=? AND connection", (caller.session,)).get
-    if password is None or not hmac.compare_digest(password, request.password) or request.seen_zxid > tree.log.zxid:
+    if password is None or not hmac.compare_digest(password, request.password) or tree.log.is_lost(request.seen_zxid):
         raise ZooKeeperError(Error.SESSION_EXPIRED)
     statement = "UPDATE zk_session SET connection=connection+1, timeout_ms=? WHERE id=? RETURNING connection"
     result.number = tree.sql(statement, (request.timeout_ms, caller.session)).get

@@ -11,6 +11,7 @@ from tenfold.node.services.txn import Service
 from tenfold.proto.gen.access_pb2 import AccessOp
 from tenfold.proto.gen.txn_pb2 import Txn, TxnCommand, TxnOp
 from tenfold.proto.gen.zookeeper_pb2 import ZkAcl, ZkBatch, ZkCaller, ZkRequest, ZkResults
+from tests.node.engines.database.restored_world import YEAR_MS, restore
 from tests.node.engines.database.store_world import StoreWorld
 
 TIMEOUT_MS = 4000
@@ -27,9 +28,7 @@ class World(StoreWorld):
         self.write(Op.CREATE_SESSION, session=OBSERVER, timeout_ms=10**9)
 
     def write(self, opcode, session=1, connection=1, **fields):
-        caller = ZkCaller(session=session, connection=connection)
-        request = ZkRequest(opcode=opcode, caller=caller, acl=ZkAcl.FromString(acls.OPEN), **fields)
-        return ZkResults.FromString(self.run(ZkBatch(requests=[request])).results[0]).results[0].error
+        return run_request(self, opcode, session, connection, **fields).error
 
     def names_after(self, passed_ms, led_since_ms=0):
         self.now_ms += passed_ms
@@ -58,6 +57,27 @@ def test_a_new_leader_starts_the_timeout_again(world):
     failover_ms = world.now_ms + TIMEOUT_MS
     assert world.names_after(2 * TIMEOUT_MS - 1, failover_ms) == ["held"]
     assert world.names_after(1, failover_ms) == []
+
+
+def run_request(world, opcode, session=1, connection=1, **fields):
+    caller = ZkCaller(session=session, connection=connection)
+    request = ZkRequest(opcode=opcode, caller=caller, acl=ZkAcl.FromString(acls.OPEN), **fields)
+    return ZkResults.FromString(world.run(ZkBatch(requests=[request])).results[0]).results[0]
+
+
+@pytest.mark.parametrize("changes_in_backup", [0, 2])
+def test_a_restore_repeats_no_zxid_and_ends_the_sessions_that_saw_a_lost_one(changes_in_backup):
+    original = World()
+    for number in range(changes_in_backup):
+        original.write(Op.CREATE, path=f"/saved-{number}")
+    restored = restore(original, YEAR_MS)
+    lost = [run_request(original, Op.CREATE, path=f"/lost-{number}").zxid for number in range(3)]
+    created = run_request(restored, Op.CREATE, path="/new").zxid
+    assert created > max(lost)
+    assert run_request(restore(restored, 0), Op.CREATE, path="/newer").zxid > created + 100
+    for seen_zxid in (*lost, created + 1, changes_in_backup, created):
+        error = run_request(restored, Op.RESUME_SESSION, password=b"secret", seen_zxid=seen_zxid).error
+        assert error == (0 if seen_zxid in (changes_in_backup, created) else Error.SESSION_EXPIRED)
 
 
 def test_a_resumed_session_refuses_the_late_writes_of_its_old_connection(world):

@@ -157,11 +157,12 @@ def test_a_backup_has_the_tree(cluster, start_kazoo, tmp_path):
     _, stat = start_kazoo().create("/saved", b"value", include_data=True)
     restored = tmp_path / "restored"
     run_text(cluster.layout.root, "backup", tmp_path / "backup")
+    lost = start_kazoo().set("/saved", b"lost")
     run_text(restored, "restore", tmp_path / "backup")
     try:
         run_text(restored, "up")
         client = start_kazoo(LocalCluster.at(restored).env()["ZOOKEEPER_HOSTS"])
-        assert client.get("/saved") == (b"value", stat) and client.set("/saved", b"").mzxid > stat.mzxid
+        assert client.get("/saved") == (b"value", stat) and client.set("/saved", b"").mzxid > lost.mzxid
     finally:
         run_text(restored, "down")
 
