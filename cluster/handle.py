@@ -18,7 +18,7 @@ from tenfold.cluster.local.node_client import TIMEOUT_S as STATUS_TIMEOUT_S
 from tenfold.cluster.local.node_client import current_leaders
 from tenfold.cluster.local.placement import PlacementOperations
 from tenfold.cluster.local.remaining_files import ReportCallback
-from tenfold.cluster.local.reset import RESET_TIMEOUT_S, reset_cluster
+from tenfold.cluster.local.reset import RESET_TIMEOUT_S, find_reset_obstacle, reset_cluster
 from tenfold.cluster.node_address import NodeAddress
 from tenfold.cluster.ports import Dial
 from tenfold.cluster.protocols import Login, ProtocolSettings
@@ -216,7 +216,7 @@ class ClusterHandle(PlacementOperations, ABC):
         """Delete the data of every service without a restart. Addresses, secret and connections stay.
 
         A majority of each shard must be running. Raises DeadlineExceeded after `timeout_s` seconds. A reset that has
-        begun is finished by the cluster itself, even if this call fails.
+        begun is finished by the cluster itself, even if this call fails, and writes are refused while it is overdue.
         """
         await reset_cluster(self._admin, timeout_s)
 
@@ -280,7 +280,7 @@ class ClusterHandle(PlacementOperations, ABC):
     async def wait_ready(
         self, timeout_s: float = READY_TIMEOUT_S, progress: Callable[[int, int], None] | None = None
     ) -> dict[int, str]:
-        """Wait until every shard has a leader, and return the leaders as `leaders` does.
+        """Wait until every shard has a leader and no reset is pending, and return the leaders as `leaders` does.
 
         `progress` is called with the number of shards that have a leader and the total. After `timeout_s` seconds,
         raises DeadlineExceeded with a message that lists the shards without one. If a shard is lost for good, it
@@ -289,22 +289,27 @@ class ClusterHandle(PlacementOperations, ABC):
         shards = range(META_SHARD, self.settings.shards + 1)
         leaders: dict[int, str] = {}
         lost: list[LostShard] = []
+        reset_obstacle = ""
         poll_s = ready_poll_s(len(self.nodes), self.settings.shards)
 
         async def is_decided() -> bool:
-            """Report the progress, and return whether every shard has a leader or one is lost."""
-            nonlocal leaders, lost
+            """Report the progress, and return whether the cluster is ready or a shard is lost."""
+            nonlocal leaders, lost, reset_obstacle
             statuses = await self.status(max(STATUS_TIMEOUT_S, STATUS_TIMEOUT_POLLS * poll_s))
             leaders = current_leaders(status.reply for status in statuses if status.reply is not None)
             lost = self.lost_shards(statuses)
+            reset_obstacle = find_reset_obstacle(status.reply for status in statuses)
             if progress is not None:
                 progress(len(leaders), len(shards))
-            return bool(lost) or all(shard in leaders for shard in shards)
+            return bool(lost) or (all(shard in leaders for shard in shards) and not reset_obstacle)
 
         try:
             await poll_until(is_decided, timeout_s, problem="", poll_s=poll_s)
         except TenfoldError:  # The timeout's empty message is replaced with one that lists the shards.
             leaderless = [shard for shard in shards if shard not in leaders]
+            if not leaderless:
+                message = f"after {timeout_s:g} s the cluster still waits for a pending reset: {reset_obstacle}"
+                raise TenfoldError(Code.DEADLINE_EXCEEDED, message) from None
             raise await self._not_ready_error(leaderless, timeout_s) from None
         if lost:
             raise TenfoldError(

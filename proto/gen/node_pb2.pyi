@@ -545,6 +545,7 @@ class StatusReply(_message.Message):
     CLOCK_TROUBLE_FIELD_NUMBER: _builtins.int
     LAST_STALL_FIELD_NUMBER: _builtins.int
     DEGRADED_OBJECTS_FIELD_NUMBER: _builtins.int
+    RESET_OBSTACLE_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     incarnation: _builtins.int
     address: _builtins.str
@@ -565,6 +566,8 @@ class StatusReply(_message.Message):
     """why it is unhealthy: its disk hangs or is full, or it is much slower than its peers"""
     clock_trouble: _builtins.str
     """how its clock differs from those of half of the nodes or more"""
+    reset_obstacle: _builtins.str
+    """Only from the metadata leader: what an unfinished reset is waiting for. Releases up to 0.10.0 do not say."""
     @_builtins.property
     def replicas(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaStatus]: ...
     @_builtins.property
@@ -604,10 +607,11 @@ class StatusReply(_message.Message):
         clock_trouble: _builtins.str = ...,
         last_stall: Global___LoopStall | None = ...,
         degraded_objects: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        reset_obstacle: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["last_stall", b"last_stall"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "behind", b"behind", "clock_trouble", b"clock_trouble", "counters", b"counters", "cpu_seconds", b"cpu_seconds", "degraded_objects", b"degraded_objects", "epoch", b"epoch", "files", b"files", "incarnation", b"incarnation", "last_stall", b"last_stall", "log_bytes", b"log_bytes", "lost", b"lost", "missing_files", b"missing_files", "node", b"node", "peers_up", b"peers_up", "pid", b"pid", "postgres_trouble", b"postgres_trouble", "replicas", b"replicas", "resident_bytes", b"resident_bytes", "trouble", b"trouble"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "behind", b"behind", "clock_trouble", b"clock_trouble", "counters", b"counters", "cpu_seconds", b"cpu_seconds", "degraded_objects", b"degraded_objects", "epoch", b"epoch", "files", b"files", "incarnation", b"incarnation", "last_stall", b"last_stall", "log_bytes", b"log_bytes", "lost", b"lost", "missing_files", b"missing_files", "node", b"node", "peers_up", b"peers_up", "pid", b"pid", "postgres_trouble", b"postgres_trouble", "replicas", b"replicas", "reset_obstacle", b"reset_obstacle", "resident_bytes", b"resident_bytes", "trouble", b"trouble"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

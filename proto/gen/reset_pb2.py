@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from tenfold.proto.gen import txn_pb2 as tenfold_dot_proto_dot_gen_dot_txn__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dtenfold/proto/gen/reset.proto\x12\ntenfold.v1\x1a\x1btenfold/proto/gen/txn.proto\"\x87\x01\n\tShardWipe\x12\x13\n\x0b\x62\x61tch_bytes\x18\x01 \x01(\x04\x12\x15\n\rkept_prefixes\x18\x02 \x03(\x0c\x12\"\n\x04mark\x18\x03 \x01(\x0b\x32\x14.tenfold.v1.WipeMark\x12*\n\x08restored\x18\x04 \x01(\x0b\x32\x18.tenfold.v1.RestoredRows\"=\n\x0cRestoredRows\x12\x0f\n\x07machine\x18\x01 \x01(\t\x12\x0c\n\x04keys\x18\x02 \x03(\x0c\x12\x0e\n\x06values\x18\x03 \x03(\x0c\"<\n\x08WipeMark\x12\x12\n\ncluster_id\x18\x01 \x01(\x0c\x12\r\n\x05reset\x18\x02 \x01(\x04\x12\r\n\x05\x66inal\x18\x03 \x01(\x08\"#\n\x0fShardWipeResult\x12\x10\n\x08\x63omplete\x18\x01 \x01(\x08\"/\n\x0cResetRequest\x12\r\n\x05reset\x18\x01 \x01(\x04\x12\x10\n\x08snapshot\x18\x02 \x01(\t\"P\n\nResetReply\x12\r\n\x05reset\x18\x01 \x01(\x04\x12\x10\n\x08\x66inished\x18\x02 \x01(\x08\x12\x10\n\x08obstacle\x18\x03 \x01(\t\x12\x0f\n\x07refusal\x18\x04 \x01(\t\"\'\n\x13TakeSnapshotRequest\x12\x10\n\x08snapshot\x18\x01 \x01(\t\"$\n\x11TakeSnapshotReply\x12\x0f\n\x07refusal\x18\x01 \x01(\t\"*\n\x16\x44iscardSnapshotRequest\x12\x10\n\x08snapshot\x18\x01 \x01(\t\"\x16\n\x14\x44iscardSnapshotReply\"M\n\x15RestoreServiceRequest\x12\x10\n\x08snapshot\x18\x01 \x01(\t\x12\x0f\n\x07service\x18\x02 \x01(\t\x12\x11\n\tonly_rows\x18\x03 \x01(\x08\"&\n\x13RestoreServiceReply\x12\x0f\n\x07refusal\x18\x01 \x01(\t\"`\n\x11WipeShardsRequest\x12\"\n\x04mark\x18\x01 \x01(\x0b\x32\x14.tenfold.v1.WipeMark\x12\'\n\tin_flight\x18\x02 \x01(\x0b\x32\x14.tenfold.v1.InFlight\"J\n\x0fWipeShardsReply\x12\x0e\n\x06shards\x18\x01 \x03(\r\x12\'\n\tin_flight\x18\x02 \x01(\x0b\x32\x14.tenfold.v1.InFlight\"6\n\x10\x43learNodeRequest\x12\"\n\x04mark\x18\x01 \x01(\x0b\x32\x14.tenfold.v1.WipeMark\"\x88\x01\n\x0e\x43learNodeReply\x12\x0c\n\x04\x64one\x18\x01 \x03(\t\x12\x38\n\x07waiting\x18\x02 \x03(\x0b\x32\'.tenfold.v1.ClearNodeReply.WaitingEntry\x1a.\n\x0cWaitingEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x32\xd0\x03\n\x05Reset\x12\x37\n\x03Run\x12\x18.tenfold.v1.ResetRequest\x1a\x16.tenfold.v1.ResetReply\x12H\n\nWipeShards\x12\x1d.tenfold.v1.WipeShardsRequest\x1a\x1b.tenfold.v1.WipeShardsReply\x12\x45\n\tClearNode\x12\x1c.tenfold.v1.ClearNodeRequest\x1a\x1a.tenfold.v1.ClearNodeReply\x12N\n\x0cTakeSnapshot\x12\x1f.tenfold.v1.TakeSnapshotRequest\x1a\x1d.tenfold.v1.TakeSnapshotReply\x12T\n\x0eRestoreService\x12!.tenfold.v1.RestoreServiceRequest\x1a\x1f.tenfold.v1.RestoreServiceReply\x12W\n\x0f\x44iscardSnapshot\x12\".tenfold.v1.DiscardSnapshotRequest\x1a .tenfold.v1.DiscardSnapshotReplyb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dtenfold/proto/gen/reset.proto\x12\ntenfold.v1\x1a\x1btenfold/proto/gen/txn.proto\"\x87\x01\n\tShardWipe\x12\x13\n\x0b\x62\x61tch_bytes\x18\x01 \x01(\x04\x12\x15\n\rkept_prefixes\x18\x02 \x03(\x0c\x12\"\n\x04mark\x18\x03 \x01(\x0b\x32\x14.tenfold.v1.WipeMark\x12*\n\x08restored\x18\x04 \x01(\x0b\x32\x18.tenfold.v1.RestoredRows\"=\n\x0cRestoredRows\x12\x0f\n\x07machine\x18\x01 \x01(\t\x12\x0c\n\x04keys\x18\x02 \x03(\x0c\x12\x0e\n\x06values\x18\x03 \x03(\x0c\"<\n\x08WipeMark\x12\x12\n\ncluster_id\x18\x01 \x01(\x0c\x12\r\n\x05reset\x18\x02 \x01(\x04\x12\r\n\x05\x66inal\x18\x03 \x01(\x08\"#\n\x0fShardWipeResult\x12\x10\n\x08\x63omplete\x18\x01 \x01(\x08\"/\n\x0cResetRequest\x12\r\n\x05reset\x18\x01 \x01(\x04\x12\x10\n\x08snapshot\x18\x02 \x01(\t\"P\n\nResetReply\x12\r\n\x05reset\x18\x01 \x01(\x04\x12\x10\n\x08\x66inished\x18\x02 \x01(\x08\x12\x10\n\x08obstacle\x18\x03 \x01(\t\x12\x0f\n\x07refusal\x18\x04 \x01(\t\"\'\n\x13TakeSnapshotRequest\x12\x10\n\x08snapshot\x18\x01 \x01(\t\"$\n\x11TakeSnapshotReply\x12\x0f\n\x07refusal\x18\x01 \x01(\t\"*\n\x16\x44iscardSnapshotRequest\x12\x10\n\x08snapshot\x18\x01 \x01(\t\"\x16\n\x14\x44iscardSnapshotReply\"M\n\x15RestoreServiceRequest\x12\x10\n\x08snapshot\x18\x01 \x01(\t\x12\x0f\n\x07service\x18\x02 \x01(\t\x12\x11\n\tonly_rows\x18\x03 \x01(\x08\"&\n\x13RestoreServiceReply\x12\x0f\n\x07refusal\x18\x01 \x01(\t\"t\n\x11WipeShardsRequest\x12\"\n\x04mark\x18\x01 \x01(\x0b\x32\x14.tenfold.v1.WipeMark\x12\'\n\tin_flight\x18\x02 \x01(\x0b\x32\x14.tenfold.v1.InFlight\x12\x12\n\nis_overdue\x18\x03 \x01(\x08\"J\n\x0fWipeShardsReply\x12\x0e\n\x06shards\x18\x01 \x03(\r\x12\'\n\tin_flight\x18\x02 \x01(\x0b\x32\x14.tenfold.v1.InFlight\"6\n\x10\x43learNodeRequest\x12\"\n\x04mark\x18\x01 \x01(\x0b\x32\x14.tenfold.v1.WipeMark\"\x88\x01\n\x0e\x43learNodeReply\x12\x0c\n\x04\x64one\x18\x01 \x03(\t\x12\x38\n\x07waiting\x18\x02 \x03(\x0b\x32\'.tenfold.v1.ClearNodeReply.WaitingEntry\x1a.\n\x0cWaitingEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x32\xd0\x03\n\x05Reset\x12\x37\n\x03Run\x12\x18.tenfold.v1.ResetRequest\x1a\x16.tenfold.v1.ResetReply\x12H\n\nWipeShards\x12\x1d.tenfold.v1.WipeShardsRequest\x1a\x1b.tenfold.v1.WipeShardsReply\x12\x45\n\tClearNode\x12\x1c.tenfold.v1.ClearNodeRequest\x1a\x1a.tenfold.v1.ClearNodeReply\x12N\n\x0cTakeSnapshot\x12\x1f.tenfold.v1.TakeSnapshotRequest\x1a\x1d.tenfold.v1.TakeSnapshotReply\x12T\n\x0eRestoreService\x12!.tenfold.v1.RestoreServiceRequest\x1a\x1f.tenfold.v1.RestoreServiceReply\x12W\n\x0f\x44iscardSnapshot\x12\".tenfold.v1.DiscardSnapshotRequest\x1a .tenfold.v1.DiscardSnapshotReplyb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -59,15 +59,15 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_RESTORESERVICEREPLY']._serialized_start=731
   _globals['_RESTORESERVICEREPLY']._serialized_end=769
   _globals['_WIPESHARDSREQUEST']._serialized_start=771
-  _globals['_WIPESHARDSREQUEST']._serialized_end=867
-  _globals['_WIPESHARDSREPLY']._serialized_start=869
-  _globals['_WIPESHARDSREPLY']._serialized_end=943
-  _globals['_CLEARNODEREQUEST']._serialized_start=945
-  _globals['_CLEARNODEREQUEST']._serialized_end=999
-  _globals['_CLEARNODEREPLY']._serialized_start=1002
-  _globals['_CLEARNODEREPLY']._serialized_end=1138
-  _globals['_CLEARNODEREPLY_WAITINGENTRY']._serialized_start=1092
-  _globals['_CLEARNODEREPLY_WAITINGENTRY']._serialized_end=1138
-  _globals['_RESET']._serialized_start=1141
-  _globals['_RESET']._serialized_end=1605
+  _globals['_WIPESHARDSREQUEST']._serialized_end=887
+  _globals['_WIPESHARDSREPLY']._serialized_start=889
+  _globals['_WIPESHARDSREPLY']._serialized_end=963
+  _globals['_CLEARNODEREQUEST']._serialized_start=965
+  _globals['_CLEARNODEREQUEST']._serialized_end=1019
+  _globals['_CLEARNODEREPLY']._serialized_start=1022
+  _globals['_CLEARNODEREPLY']._serialized_end=1158
+  _globals['_CLEARNODEREPLY_WAITINGENTRY']._serialized_start=1112
+  _globals['_CLEARNODEREPLY_WAITINGENTRY']._serialized_end=1158
+  _globals['_RESET']._serialized_start=1161
+  _globals['_RESET']._serialized_end=1625
 # @@protoc_insertion_point(module_scope)

@@ -170,7 +170,7 @@ class ResetReply(_message.Message):
     reset: _builtins.int
     finished: _builtins.bool
     obstacle: _builtins.str
-    """what an unfinished reset is waiting for"""
+    """what an unfinished reset is waiting for, or with `reset` 0 why none can begin"""
     refusal: _builtins.str
     """why the snapshot was not restored"""
     def __init__(
@@ -318,6 +318,9 @@ class WipeShardsRequest(_message.Message):
 
     MARK_FIELD_NUMBER: _builtins.int
     IN_FLIGHT_FIELD_NUMBER: _builtins.int
+    IS_OVERDUE_FIELD_NUMBER: _builtins.int
+    is_overdue: _builtins.bool
+    """for a node that has just returned, and would not refuse writes yet"""
     @_builtins.property
     def mark(self) -> Global___WipeMark: ...
     @_builtins.property
@@ -329,10 +332,11 @@ class WipeShardsRequest(_message.Message):
         *,
         mark: Global___WipeMark | None = ...,
         in_flight: _txn_pb2.InFlight | None = ...,
+        is_overdue: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["in_flight", b"in_flight", "mark", b"mark"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["in_flight", b"in_flight", "mark", b"mark"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["in_flight", b"in_flight", "is_overdue", b"is_overdue", "mark", b"mark"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -164,7 +164,7 @@ async def up(
     """Start a cluster and wait until every shard has a leader.
 
     If the directory holds no cluster, a new one is created. An existing cluster restarts with its stored settings and
-    data. The nodes keep running in the background until `tenfold down`.
+    data, and finishes a pending reset first. The nodes keep running in the background until `tenfold down`.
     """
     from tenfold.cluster.local.local_cluster import LocalCluster
 
@@ -412,6 +412,7 @@ async def status(cluster: ClusterHandle, output: Output) -> None:
     members = view.member_states(shard_map) if shard_map is not None else {}
     endpoints, unavailable = cluster.endpoints()
     volatile_redis = await _has_volatile_redis(cluster) if leader_count and "redis" in endpoints else None
+    pending_reset = view.pending_reset_document(shard_map, statuses)
     document = {
         "dir": cluster.directory and str(cluster.directory),  # None if the cluster was found by its address
         "cluster_id": definition.cluster_id,
@@ -419,7 +420,8 @@ async def status(cluster: ClusterHandle, output: Output) -> None:
         "shards": definition.shards,
         "replication_factor": (shard_map or definition).replication_factor,
         "led": leader_count,  # the number of shards that have a leader
-        "ready": leader_count == shard_count,
+        "ready": leader_count == shard_count and pending_reset is None,
+        "pending_reset": pending_reset,
         "doors": endpoints,
         **view.topology_document(shard_map),
         "redis_volatile": volatile_redis,
@@ -434,6 +436,7 @@ async def status(cluster: ClusterHandle, output: Output) -> None:
     else:
         footer = [
             f"{leader_count} of {shard_count} shards have a leader (including the metadata shard)",
+            *view.pending_reset_text(pending_reset),
             *view.moves_text(driver),
             *view.stalls_text(statuses),
             *view.degraded_objects_text(statuses),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import signal
 import sys
 from typing import TYPE_CHECKING, Annotated
@@ -9,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from tenfold.client.cli.command import command
+from tenfold.client.cli.interrupts import clear_cancellation, run_interruptible
 from tenfold.client.cli.output import Exit, Output, fail, note
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.local.aws_fallback import empty_fallback
@@ -35,10 +37,19 @@ async def reset(
             fail(Exit.USAGE, f"reset deletes all data of the cluster {cluster.location}; pass --yes to confirm")
         if not _confirm(f"Delete all data of the cluster {cluster.location}?"):
             fail(Exit.FAILED, "nothing was deleted")
-    await cluster.reset()
+    await run_interruptible(_reset(cluster), "interrupted; checking how far the reset has got")
     await _report_fallback(cluster)
     directory = str(cluster.directory) if cluster.directory else None  # None if the cluster was found by its address.
     output.result({"dir": directory, "reset": True}, f"emptied all services of the cluster {cluster.location}")
+
+
+async def _reset(cluster: ClusterHandle) -> None:
+    """Reset the cluster. After an interrupt, fail with the state in which that leaves it."""
+    try:
+        await cluster.reset()
+    except asyncio.CancelledError as cancellation:
+        clear_cancellation()
+        fail(Exit.FAILED, "; ".join(["interrupted", *getattr(cancellation, "__notes__", ())]))
 
 
 async def _report_fallback(cluster: ClusterHandle) -> None:

@@ -26,6 +26,7 @@ from tenfold.cluster.formats.counts import format_count
 from tenfold.cluster.handle import NodeStatus
 from tenfold.cluster.local.moves import move_text
 from tenfold.cluster.local.node_client import current_leaders
+from tenfold.cluster.local.reset import find_reset_obstacle
 from tenfold.cluster.membership.state import MemberState, state_of
 from tenfold.cluster.protocols import PROTOCOLS, ProtocolSettings
 from tenfold.cluster.ring.leaders import preferred_voters
@@ -276,6 +277,24 @@ def degraded_objects_text(statuses: Sequence[NodeStatus]) -> list[str]:
     """Return a line for each reason why blobs have less redundancy than they should."""
     reasons = degraded_objects_document(statuses)["reasons"]
     return [f"{format_count(count, 'object')} with reduced redundancy: {reason}" for reason, count in reasons.items()]
+
+
+def pending_reset_document(shard_map: meta_pb2.ShardMap | None, statuses: Sequence[NodeStatus]) -> JsonObject | None:
+    """Return the unfinished reset, or None. Its `waiting_for` is null unless the metadata shard's leader reports it."""
+    if shard_map is None or shard_map.resets_begun <= shard_map.resets_finished:
+        return None
+    return {"waiting_for": find_reset_obstacle(status.reply for status in statuses) or None}
+
+
+def pending_reset_text(pending_reset: JsonObject | None) -> list[str]:
+    """Return lines about a result of `pending_reset_document`."""
+    if pending_reset is None:
+        return []
+    obstacle = f": {pending_reset['waiting_for']}" if pending_reset["waiting_for"] else ""
+    return [
+        f"a reset is pending{obstacle}",
+        "  it deletes all data as soon as it can, and writes are refused until then; `tenfold up` waits for it",
+    ]
 
 
 def faults_text(faults: Sequence[ActiveFault]) -> list[str]:

@@ -17,23 +17,27 @@ from typing import TYPE_CHECKING
 import structlog
 
 from tenfold.cluster.errors import Code, TenfoldError
-from tenfold.cluster.types import DEFAULTS_DURABLE_REDIS, META_SHARD
+from tenfold.cluster.types import DEFAULTS_DURABLE_REDIS, META_SHARD, Role
 from tenfold.node.engines.background import BackgroundTasks, log_and_skip_errors
 from tenfold.node.engines.host import EngineHost
 from tenfold.node.engines.reset.driver import ResetDriver
 from tenfold.node.engines.reset.hook import NotRestorable, ResetHook, WipeBlocked
 from tenfold.node.engines.reset.shards import ShardWiper
 from tenfold.node.engines.reset.snapshots import Snapshots
+from tenfold.node.engines.reset.write_barrier import WriteBarrier
 from tenfold.node.replication.replica import Replica
 from tenfold.node.replication.state_machine.wipe import RESET_SERVICE
 from tenfold.proto.gen import reset_pb2
 from tenfold.proto.gen.meta_pb2 import MetaCommand, ShardMap
+from tenfold.proto.gen.node_pb2 import StatusReply
 
 if TYPE_CHECKING:
     from tenfold.client.embedding import EmbeddedClient
 
 RUN_WAIT_S = 1.0
 """How long one call of `Run` waits. The caller then repeats it, and so notices a metadata leader that hangs."""
+UNAVAILABLE_PAUSE_S = 0.1
+"""How long `Run` delays the reply that no reset can begin. The caller asks again at once."""
 DROP_CACHES_TIMEOUT_S = 10.0
 STARTING_POLL_S = 0.02
 """How often `clear_node` checks whether the protocols that it waits for have started."""
@@ -47,6 +51,7 @@ class ResetTasks(BackgroundTasks):
     def __init__(self) -> None:
         self._service = ResetService()
         self._client: EmbeddedClient | None = None
+        self.barrier = self._service.barrier
         self.handlers = [("Reset", self._service)]
 
     def configure_client(self, client: EmbeddedClient, node: str) -> None:
@@ -71,17 +76,30 @@ class ResetService:
     def __init__(self) -> None:
         self._serving = asyncio.Event()  # The RPC server starts before the background tasks.
         self._wiper = ShardWiper()
+        self.barrier = WriteBarrier(self._wiper.is_wiping)
         self._caches_dropped_for = 0
         """The number of the last reset for which this node has dropped its caches."""
 
     async def serve(self, host: EngineHost) -> None:
         """Carry out resets as the metadata leader, and catch up with those that this node has missed, forever."""
         self._host = host
-        self._driver = ResetDriver(host, self)
+        self._driver = ResetDriver(host, self, self.barrier)
         self._snapshots = Snapshots(host)
         self._caches_dropped_for = host.node.map.current.resets_finished
+        host.node.reports.status["reset"] = lambda: StatusReply(reset_obstacle=self._describe_unfinished_reset())
+        self.barrier.start(host.node)
         self._serving.set()
-        await asyncio.gather(self._driver.run(), self._catch_up_forever())
+        await asyncio.gather(self._driver.run(), self._catch_up_forever(), self.barrier.run())
+
+    def _describe_unfinished_reset(self) -> str:
+        """Return what a reset is waiting for, or "" if there is certainly none or this is not the metadata leader."""
+        meta = self._host.node.meta
+        if meta.replica is None or meta.replica.core.role is not Role.LEADER:
+            return ""
+        if not meta.term:  # An entry that it has yet to apply may begin a reset.
+            return "the metadata shard's new leader is catching up"
+        is_unfinished = meta.map is not None and meta.map.resets_begun > meta.map.resets_finished
+        return (self._driver.obstacle or "it has just begun") if is_unfinished else ""
 
     async def _catch_up_forever(self) -> None:
         """Drop the caches whenever the map shows a reset that finished without this node."""
@@ -105,7 +123,8 @@ class ResetService:
         """Begin the reset with the number `request.reset` unless it has begun, and wait up to `RUN_WAIT_S` for its end.
 
         The reply says whether the reset has `finished`, and its `obstacle` says what the reset is waiting for. If
-        `request.reset` is 0, nothing begins, and the reply only has the number that the next reset must use.
+        `request.reset` is 0, nothing begins, and the reply only has the number that the next reset must use. That
+        is 0 too while a shard is unavailable, because the reset would stall with a part of the data deleted.
 
         Raises NOT_LEADER, or UNKNOWN_CAPABILITY while a node may run a release that cannot apply a reset.
         """
@@ -113,15 +132,17 @@ class ResetService:
         meta = self._host.node.meta
         self._require_support(meta.leader_map())
         if not request.reset:
+            if obstacle := self._driver.find_obstacle_to_beginning():
+                await asyncio.sleep(UNAVAILABLE_PAUSE_S)
+                return reset_pb2.ResetReply(obstacle=obstacle)
             # A deposed leader would choose a number that is already finished, so confirm the leadership with a commit.
             await meta.propose(MetaCommand(begin_reset=0))  # This command changes nothing.
             return reset_pb2.ResetReply(reset=meta.leader_map().resets_begun + 1)
         if meta.leader_map().resets_begun < request.reset:
-            if request.snapshot:
-                try:
-                    self._snapshots.schedule(request.snapshot, request.reset)
-                except NotRestorable as reason:
-                    return reset_pb2.ResetReply(finished=True, refusal=str(reason))
+            try:
+                self._snapshots.schedule(request.snapshot, request.reset)
+            except NotRestorable as reason:
+                return reset_pb2.ResetReply(finished=True, refusal=str(reason))
             await meta.propose(MetaCommand(begin_reset=request.reset))
             log.info("reset begun", reset=request.reset)
         with suppress(TimeoutError):
@@ -198,7 +219,10 @@ class ResetService:
                 reply.in_flight.MergeFrom(await self._wiper.wipe(replica, request, hooks))
                 reply.shards.append(replica.shard)
 
-        if await self._is_current(request.mark) and not self._starting_protocols():
+        is_current = await self._is_current(request.mark)
+        if request.is_overdue:
+            self.barrier.note_overdue(request.mark.reset)
+        if is_current and not self._starting_protocols():
             replicas = self._host.node.shards.led_replicas()
             await asyncio.gather(*(wipe(replica) for replica in replicas if replica.shard != META_SHARD))
         return reply

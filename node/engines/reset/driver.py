@@ -24,7 +24,10 @@ from typing import Any, Protocol
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.node_address import NodeAddress
 from tenfold.cluster.ports import Channel, ChannelBroken
+from tenfold.cluster.raft.quorum import majority
+from tenfold.cluster.ring.shard_map import LEARNER
 from tenfold.node.engines.host import EngineHost
+from tenfold.node.engines.reset.write_barrier import WriteBarrier
 from tenfold.proto.gen.meta_pb2 import MetaCommand
 from tenfold.proto.gen.reset_pb2 import ClearNodeReply, ClearNodeRequest, WipeMark, WipeShardsReply, WipeShardsRequest
 from tenfold.proto.gen.txn_pb2 import InFlight
@@ -50,11 +53,12 @@ class LocalSteps(Protocol):
 class ResetDriver:
     """Finishes the reset that the shard map says has begun, while this node leads the metadata shard."""
 
-    def __init__(self, host: EngineHost, local: LocalSteps) -> None:
+    def __init__(self, host: EngineHost, local: LocalSteps, barrier: WriteBarrier) -> None:
         self.obstacle = ""
         """What the reset in progress is waiting for."""
         self._host = host
         self._local = local
+        self._barrier = barrier
         self._channels: dict[tuple[str, str], Channel] = {}  # by node and address
 
     async def run(self) -> None:
@@ -70,6 +74,17 @@ class ResetDriver:
                 await self._reset(WipeMark(cluster_id=shard_map.cluster_id, reset=shard_map.resets_begun))
             except TenfoldError:  # The leadership has probably ended.
                 await asyncio.sleep(RETRY_PAUSE_S)
+
+    def find_obstacle_to_beginning(self) -> str:
+        """Return why a reset that began now would stall, or "" if a majority of each shard is on responsive nodes."""
+        node = self._host.node
+        responsive = {node.config.node, *self._host.responsive_peers()}
+        unavailable = []
+        for shard in node.meta.leader_map().shards[1:]:
+            votes = [replica.node in responsive for replica in shard.replicas if replica.stage != LEARNER]
+            if sum(votes) < majority(len(votes)):
+                unavailable.append(str(shard.id))
+        return f"these shards have no reachable majority: {', '.join(unavailable)}" if unavailable else ""
 
     async def _reset(self, mark: WipeMark) -> None:
         """Empty the shards, clear the nodes, empty the shards of what was in flight, and record the end.
@@ -94,6 +109,7 @@ class ResetDriver:
         in_flight = InFlight()
         while True:
             self.obstacle = _describe_shards(remaining)
+            request.is_overdue = self._barrier.lifted is not None
             async with aclosing(self._call_all_nodes(request)) as replies:
                 async for reply in replies:
                     remaining -= set(reply.shards)

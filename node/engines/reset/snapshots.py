@@ -55,8 +55,14 @@ class Snapshots:
             snapshot.discard()
 
     def schedule(self, snapshot_id: str, reset: int) -> None:
-        """Make a reset that has not begun restore a snapshot. Raises NotRestorable."""
-        self._restore = Restore(reset, self._restorable(snapshot_id))
+        """Make a reset that has not begun restore a snapshot, or none if the id is empty. Raises NotRestorable.
+
+        An earlier call may have reserved the same number for a restore that never began.
+        """
+        if snapshot_id:
+            self._restore = Restore(reset, self._restorable(snapshot_id))
+        elif self._restore_of(reset) is not None:
+            self._restore = None
 
     async def restore_service(self, snapshot_id: str, service: str, *, only_rows: bool = False) -> None:
         """Restore one service that keeps all its data outside the shards, without a reset. Raises NotRestorable."""

@@ -86,6 +86,8 @@ class ClientConnection(ForwardingConnection):
         """Whether the client uses TLS. Its socket then cannot be handed off, as the TLS state is in this process."""
         self._buffer = b""
         """What the client has sent before it has a server."""
+        self._held = b""
+        """What it has sent while a reset is overdue."""
         self._startup_task: asyncio.Task[None] | None = None
         self._server: ServerConnection | None = None
         self._interceptor: Interceptor | None = None
@@ -99,7 +101,13 @@ class ClientConnection(ForwardingConnection):
     def data_received(self, data: bytes) -> None:
         """Forward the client's bytes once it has a server. Until then, buffer them and read its first message."""
         if self._interceptor is not None:
-            self._interceptor.feed(data)
+            if self._held:
+                self._hold(data)
+            elif (reset := self._proxy.overdue_reset()) is not None:
+                reset.add_done_callback(self._release)
+                self._hold(data)
+            else:
+                self._interceptor.feed(data)
             return
         self._buffer += data
         if self._startup_task is None:
@@ -107,6 +115,19 @@ class ClientConnection(ForwardingConnection):
         elif len(self._buffer) > STARTUP_BYTES_MAX:
             # Reading does not pause earlier, because a paused transport does not notice that the client disconnects.
             self.transport.pause_reading()
+
+    def _hold(self, data: bytes) -> None:
+        self._held += data
+        if len(self._held) > STARTUP_BYTES_MAX:
+            self.transport.pause_reading()
+
+    def _release(self, reset: asyncio.Future[None]) -> None:
+        """Forward what the client has sent during an overdue reset, unless the session has ended."""
+        held, self._held = self._held, b""
+        if not self.transport.is_closing():
+            if len(held) > STARTUP_BYTES_MAX:
+                self.transport.resume_reading()
+            self.data_received(held)
 
     def connection_lost(self, error: Exception | None) -> None:
         """End the session and its startup, and shut the socket down unless it was handed off or is encrypted.

@@ -27,6 +27,7 @@ from tenfold.node.engines.postgres.relay import Relay
 from tenfold.node.engines.postgres.server import Server
 from tenfold.node.engines.postgres.sockets import DETOURS_FOLDER, peer_of
 from tenfold.node.engines.postgres.tunnels import SERVICE, Tunnels, connect_to_own_server
+from tenfold.node.engines.reset.background import ResetTasks
 from tenfold.node.faults.connections import with_network_faults
 from tenfold.node.protocols.endpoints.listeners import Listener, listen
 from tenfold.node.protocols.endpoints.registry import Endpoints
@@ -129,6 +130,8 @@ def _create_proxy(endpoints: Endpoints, server: Server) -> Proxy:
     proxy.confirms_commits = not server.is_disposable
     proxy.used_databases = server.used_databases
     proxy.is_isolated = lambda: not endpoints.node.serving.can_serve
+    barrier = endpoints.parts[ResetTasks].barrier
+    proxy.overdue_reset = lambda: barrier.lifted
     endpoints.release.handed_off = lambda: {session.client_fd for session in proxy.remote_sessions}
     proxy.hook = endpoints.hook("postgres")
     proxy.hook.tracer.count_lock_waits = proxy.count_lock_waits

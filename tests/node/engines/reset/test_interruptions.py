@@ -1,0 +1,135 @@
+"""A reset that stalls, or whose caller has gone, deletes no write that was acknowledged afterwards."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+
+from tenfold import DeadlineExceeded
+from tenfold.client.cli.cluster.status_view import pending_reset_document, pending_reset_text
+from tenfold.cluster.errors import Code
+from tenfold.cluster.local.admin import AdminClient
+from tenfold.cluster.local.node_client import NodeClient
+from tenfold.cluster.local.reset import RESET_OVERDUE_S, find_reset_obstacle, reset_cluster
+from tenfold.cluster.ring.ring import shard_of
+from tenfold.cluster.types import DEFAULTS_DURABLE_REDIS
+from tenfold.node.engines.reset.background import ResetTasks
+from tenfold.node.engines.reset.hook import ResetHook, WipeBlocked
+from tenfold.node.engines.reset.snapshots import Snapshots
+from tests.node.cluster_world import ClusterWorld
+
+pytestmark = [pytest.mark.virtual_time, pytest.mark.long]
+
+
+class Blocker(ResetHook):
+    is_blocking = False
+
+    async def wipe_own_data(self, reset):
+        if self.is_blocking:
+            raise WipeBlocked("blocked by the test")
+
+
+class ResetWorld(ClusterWorld):
+    """Each shard has one replica, so the metadata shard outlives the loss of another."""
+
+    defaults = DEFAULTS_DURABLE_REDIS  # Such a cluster is known to support resets.
+
+    def __init__(self):
+        super().__init__(shards=3, replicas=1)
+        self.blocker = Blocker()
+
+    def _ports(self, name):
+        ports = super()._ports(name)
+        self._resets = resets = ResetTasks()
+        return ports | {"serve": lambda handlers, address: ports["serve"]([*handlers, *resets.handlers], address)}
+
+    async def _start_node(self, name, node):
+        await super()._start_node(name, node)
+        host = SimpleNamespace(node=node, reset_hooks={"test": self.blocker}, responsive_peers=node.peers.up)
+        node.ports.spawn(self._resets.run(host), "resets")
+
+    def start_reset(self, timeout_s=30):
+        nodes = NodeClient(self.dial(self.process("command")))
+        admin = AdminClient(nodes, lambda: list(self.addresses.values()))
+        return asyncio.create_task(reset_cluster(admin, timeout_s))
+
+    def statuses(self):
+        return [node.status() for node in self.nodes.values()]
+
+    def key_away_from_the_metadata_shard(self):
+        """Return a key and the node that holds it."""
+        nodes = {key: self.row(shard_of(key, self.shards)).replicas[0].node for key in (b"%d" % i for i in range(20))}
+        return next((key, node) for key, node in nodes.items() if node != self.row(0).replicas[0].node)
+
+
+WORLD = ResetWorld
+
+
+async def interrupt(reset):
+    """Cancel the call, and return what it says about the cluster."""
+    reset.cancel()
+    with pytest.raises(asyncio.CancelledError) as cancellation:
+        await reset
+    return cancellation.value.__notes__[0]
+
+
+async def stall_a_reset(world):
+    await world.put(b"old", b"value")
+    world.blocker.is_blocking = True
+    reset = world.start_reset()
+    await world.until(lambda: world.map().resets_begun, "the reset has begun")
+    return reset
+
+
+async def test_no_reset_begins_while_a_shard_is_unavailable(world):
+    key, node = world.key_away_from_the_metadata_shard()
+    await world.put(key, b"value")
+    await world.crash(node)
+    await world.advance_time(1)
+    with pytest.raises(DeadlineExceeded, match=r"no reachable majority.*nothing was deleted"):
+        await world.start_reset(timeout_s=1)
+    reset = world.start_reset()
+    await world.advance_time(1)
+    assert "nothing was deleted" in await interrupt(reset)
+    await world.start(node, born=True)
+    await world.advance_time(1)
+    assert (await world.get(key)).value == b"value" and not world.map().resets_begun
+
+
+async def test_an_interrupted_call_waits_for_a_reset_that_is_about_to_finish(world):
+    reset = await stall_a_reset(world)
+    world.loop.call_later(RESET_OVERDUE_S / 2, setattr, world.blocker, "is_blocking", False)
+    assert "has finished" in await interrupt(reset)
+    assert not (await world.get(b"old")).value and not find_reset_obstacle(world.statuses())
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_a_stalled_reset_is_reported_and_refuses_writes_until_it_has_finished(world, restarts):
+    assert "blocked by the test; the reset is pending" in await interrupt(await stall_a_reset(world))
+    if restarts:
+        await world.restart(*world.names)
+    keys = [b"%d" % number for number in range(10)]
+    for key in keys:
+        reply = await world.put(key, b"new", node=await world.wait_for_leader(shard_of(key, world.shards)))
+        assert reply.code == Code.OVERLOADED and "unfinished reset" in reply.message
+    assert not (await world.put(b"{postgres}/election", b"needed to empty Postgres")).code
+    await world.advance_time(0.5)
+    pending = pending_reset_document(world.map(), [SimpleNamespace(reply=reply) for reply in world.statuses()])
+    assert pending_reset_text(pending)[0] == "a reset is pending: test: blocked by the test"
+
+    writes = asyncio.gather(*(world.put(key, b"new") for key in keys))
+    world.blocker.is_blocking = False
+    await writes
+    await world.advance_time(0.5)
+    assert [(await world.get(key)).value for key in (b"old", *keys)] == [b"", *[b"new"] * len(keys)]
+    assert pending_reset_document(world.map(), []) is None
+    assert not any(replica.hooks for node in world.nodes.values() for replica in node.shards.replicas.values())
+
+
+def test_a_plain_reset_does_not_restore_the_snapshot_of_a_restore_that_never_began(monkeypatch):
+    snapshots = Snapshots(host=None)
+    monkeypatch.setattr(snapshots, "_restorable", lambda _: SimpleNamespace(states={"postgres": None}))
+    snapshots.schedule("snapshot", reset=1)
+    assert snapshots.restores("postgres", reset=1)
+    snapshots.schedule("", reset=1)
+    assert not snapshots.restores("postgres", reset=1)
