@@ -3,11 +3,11 @@
 import os
 import pty
 import signal
+import socket
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 
-import psutil
 import psycopg
 import pytest
 import redis
@@ -16,7 +16,16 @@ from confluent_kafka.admin import AdminClient
 
 from tenfold import DeadlineExceeded, StaleToken, SyncClient, SyncLocalCluster, TenfoldError
 from tenfold.client.kv.watch import Change
-from tests.process.command import LIMIT_S, REPOSITORY, TENFOLD, run_failing, run_json, run_text, wait_until
+from tests.process.command import (
+    LIMIT_S,
+    REPOSITORY,
+    TENFOLD,
+    run_failing,
+    run_json,
+    run_text,
+    start_command,
+    wait_until,
+)
 from tests.process.reset_services import CHECKS, WITHOUT_DATA, Clients
 
 
@@ -143,29 +152,29 @@ def test_a_reset_that_has_begun_is_finished_after_a_crash_of_all_nodes(cluster, 
 
 @pytest.mark.extended
 def test_an_interrupted_reset_is_visible_and_deletes_no_later_write(tmp_path):
-    with SyncLocalCluster(nodes=1, shards=2, dir=tmp_path / ".tenfold") as cluster, ThreadPoolExecutor() as threads:
-        database = redis.Redis.from_url(cluster.env()["REDIS_URL"])
+    silent_fallback = socket.create_server(("127.0.0.1", 0))  # The reset waits for it until it is closed.
+    url = f"http://127.0.0.1:{silent_fallback.getsockname()[1]}"
+    with (
+        ThreadPoolExecutor() as threads,
+        SyncLocalCluster(nodes=1, shards=2, dir=tmp_path, aws_fallback=url) as cluster,
+        redis.Redis.from_url(cluster.env()["REDIS_URL"]) as database,
+        closing(psycopg.connect(cluster.env()["DATABASE_URL"], autocommit=True)) as sql,
+    ):
         database.set("old", "value")
-        sql = psycopg.connect(cluster.env()["DATABASE_URL"], autocommit=True)
-        postmaster = psutil.Process(sql.info.backend_pid).parent()
-        postmaster.suspend()  # The reset cannot connect to Postgres, but this session goes on.
-        try:
-            command = [*TENFOLD, "reset", "--yes"]
-            with subprocess.Popen(command, cwd=tmp_path, stderr=subprocess.PIPE, text=True) as reset:
+        with silent_fallback:
+            with start_command("reset", "--yes", "--dir", tmp_path) as reset:
                 wait_until(lambda: cluster.fetch_shard_map().resets_begun, "the reset never began")
                 reset.send_signal(signal.SIGINT)
-                assert "the reset is pending" in reset.stderr.read()
+                assert b"the reset is pending" in reset.stderr.read() and reset.wait() == 1
             writes = [threads.submit(database.set, "new", "value"), threads.submit(sql.execute, "CREATE TABLE new()")]
-            assert run_json(tmp_path / ".tenfold", "status")["pending_reset"]["waiting_for"]
-            assert "a reset is pending" in run_text(tmp_path / ".tenfold", "status")
+            assert run_json(tmp_path, "status")["pending_reset"]["waiting_for"]
+            assert "a reset is pending" in run_text(tmp_path, "status")
+            assert "pending reset" in run_failing(tmp_path, "up", "--timeout", 1)
             assert not any(write.done() for write in writes)
-        finally:
-            postmaster.resume()
         cluster.wait_ready()
         for write in writes:
             write.result(LIMIT_S)
         assert database.keys() == [b"new"] and not sql.execute("SELECT * FROM new").fetchall()
-        sql.close()
 
 
 @pytest.mark.long

@@ -76,11 +76,17 @@ class ResetDriver:
                 await asyncio.sleep(RETRY_PAUSE_S)
 
     def find_obstacle_to_beginning(self) -> str:
-        """Return why a reset that began now would stall, or "" if a majority of each shard is on responsive nodes."""
+        """Return why a reset that began now would stall, or "" if a majority of each shard is on responsive nodes.
+
+        A pending reset will delete the data anyway, so another may begin. Its caller then learns that one is pending.
+        """
         node = self._host.node
+        shard_map = node.meta.leader_map()
+        if shard_map.resets_begun > shard_map.resets_finished:
+            return ""
         responsive = {node.config.node, *self._host.responsive_peers()}
         unavailable = []
-        for shard in node.meta.leader_map().shards[1:]:
+        for shard in shard_map.shards[1:]:
             votes = [replica.node in responsive for replica in shard.replicas if replica.stage != LEARNER]
             if sum(votes) < majority(len(votes)):
                 unavailable.append(str(shard.id))

@@ -96,6 +96,14 @@ async def test_no_reset_begins_while_a_shard_is_unavailable(world):
     assert (await world.get(key)).value == b"value" and not world.map().resets_begun
 
 
+async def test_a_repeated_call_does_not_hide_a_pending_reset(world):
+    await interrupt(await stall_a_reset(world))
+    await world.crash(world.key_away_from_the_metadata_shard()[1])
+    await world.advance_time(1)
+    with pytest.raises(DeadlineExceeded, match="the reset is pending"):
+        await world.start_reset(timeout_s=2)
+
+
 async def test_an_interrupted_call_waits_for_a_reset_that_is_about_to_finish(world):
     reset = await stall_a_reset(world)
     world.loop.call_later(RESET_OVERDUE_S / 2, setattr, world.blocker, "is_blocking", False)
