@@ -66,6 +66,7 @@ class RedisReset(ResetHook):
         for db in list(state.spaces):  # These are the databases that have a keyspace in this shard.
             state.reset_database(db)
         state.scans.clear()
+        await state.wait_until_drained()  # A write that followed the deletion into the log would survive it.
         async with self._engine.durable.keep_closed(replica.shard):
             try:
                 yield
@@ -94,10 +95,12 @@ class RedisReset(ResetHook):
             lifetime.limit(engine.env.memcached.flush_at_ms - engine.env.clock(), "Memcached flushes its items")
         for state in filter(None, engine.handover.shard_states):
             keys = saved.keys[state.replica.shard] = []
-            for db, space in state.spaces.items():
-                if space.uncommitted_keys():
-                    raise NotRestorable(f"the Redis database {db} has writes that are not committed yet")
-                keys += _export_keys(space, lifetime, engine.env.clock())
+            for store in (*state.stores.values(), *state.draining):
+                if store.writes.uncommitted_keys():
+                    raise NotRestorable(f"the Redis database {store.space.db} has writes that are not committed yet")
+            for space in state.spaces.values():
+                if space.store is None:
+                    keys += _export_keys(space, lifetime, engine.env.clock())
         return saved
 
 
@@ -108,7 +111,7 @@ async def _empty_client_caches(engine: CacheEngine) -> None:
 
 
 def _export_keys(space: Keyspace, lifetime: Lifetime, now_ms: int) -> Iterator[ExportedKey]:
-    for key in space.volatile_keys():
+    for key in list(space.data):
         if (value := space.find(key)) is None:
             continue
         expiry_ms = space.expiry_ms(key)

@@ -20,14 +20,15 @@ from tenfold.node.engines.cache.durable.receipts import Receipts
 from tenfold.node.engines.cache.memory.keyspace import Keyspace
 from tenfold.node.engines.cache.memory.load_leases import LoadLeases
 from tenfold.node.engines.cache.memory.values import Value
-from tenfold.node.engines.cache.persistence.keyspace import PersistedKeyspace
 from tenfold.node.engines.cache.persistence.ordering import WriteOrdering
+from tenfold.node.engines.cache.persistence.store import BoundStore
+from tenfold.node.engines.cache.persistence.write_buffer import WriteBuffer
 from tenfold.node.engines.cache.sharding.handover import Handover
 from tenfold.proto.gen.txn_pb2 import Txn, TxnOp
 
 ORIGINAL_GET = Cache.get
-ORIGINAL_FLUSH = PersistedKeyspace.flush
-ORIGINAL_INVALIDATE = PersistedKeyspace.invalidate_if_stale
+ORIGINAL_FLUSH = WriteBuffer.flush
+ORIGINAL_ON_EXTERNAL_WRITE = WriteBuffer.on_external_write
 ORIGINAL_RUN_TRANSACTION = Database._run_transaction
 ORIGINAL_VOLATILE_PUT = Keyspace.put
 ORIGINAL_PUT = DurableKeyspace.put
@@ -73,13 +74,13 @@ def cache_outlives_ttl(keyspace: Keyspace, key: bytes, value: Value, expiry_ms: 
     ORIGINAL_VOLATILE_PUT(keyspace, key, value, expiry_ms and expiry_ms + 3_600_000)
 
 
-@plant_in_cache(PersistedKeyspace, "invalidate_if_stale")
-def cache_keeps_stale_copies(keyspace: PersistedKeyspace, key: bytes, index: int) -> None:
+@plant_in_cache(WriteBuffer, "on_external_write")
+def cache_keeps_stale_copies(writes: WriteBuffer, key: bytes, index: int, *, is_expiry: bool = False) -> None:
     """A write to the key-value store does not invalidate the cached copy."""
 
 
-@plant_in_cache(PersistedKeyspace, "load")
-def cache_misses_the_store(keyspace: PersistedKeyspace, key: bytes) -> None:
+@plant_in_cache(BoundStore, "load")
+def cache_misses_the_store(store: BoundStore, key: bytes) -> None:
     """A write-through database has only the keys in its leader's memory."""
 
 
@@ -94,18 +95,18 @@ def cache_keeps_load_leases(leases: LoadLeases, *keys: bytes) -> None:
     """A write or a delete leaves the lease of a running load valid."""
 
 
-@plant_in_cache(PersistedKeyspace, "flush")
-def cache_never_writes_back(keyspace: PersistedKeyspace) -> None:
+@plant_in_cache(WriteBuffer, "flush")
+def cache_never_writes_back(writes: WriteBuffer, *, is_unconditional: bool = False) -> None:
     """A write-back database keeps its writes in memory."""
-    if not keyspace.is_write_back:
-        ORIGINAL_FLUSH(keyspace)
+    if not writes.is_write_back:
+        ORIGINAL_FLUSH(writes, is_unconditional=is_unconditional)
 
 
-@plant(PersistedKeyspace, "invalidate_if_stale", workload="cache")
-def cache_invalidation_race(keyspace: PersistedKeyspace, key: bytes, index: int) -> None:
+@plant(WriteBuffer, "on_external_write", workload="cache")
+def cache_invalidation_race(writes: WriteBuffer, key: bytes, index: int, *, is_expiry: bool = False) -> None:
     """A write to the store leaves the cached copy if an earlier write of the cache is in flight."""
-    if keyspace.latest_flush_of([key]) is None:
-        ORIGINAL_INVALIDATE(keyspace, key, index)
+    if writes.latest_flush_of([key]) is None:
+        ORIGINAL_ON_EXTERNAL_WRITE(writes, key, index, is_expiry=is_expiry)
 
 
 @plant(WriteOrdering, "_applied_by", workload="cache")

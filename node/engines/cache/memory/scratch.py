@@ -44,11 +44,21 @@ def snapshot_if_large(spaces: Mapping[bytes, Keyspace], elements_max: int) -> Ke
     first = next(iter(spaces.values()))
     snapshot = scratch_keyspace(first.clock, db=first.db)
     snapshot.data = values
+    snapshot.clear_count = _clear_count(spaces)
     snapshot.busy_keys.update(values.keys())  # Not even expiry may change a shared value.
     for key in values:
         if (expiry_ms := spaces[key].expiry_ms(key)) is not None:
             snapshot.expiries[key] = expiry_ms
     return snapshot
+
+
+def is_outdated(snapshot: Keyspace, spaces: Mapping[bytes, Keyspace]) -> bool:
+    """Return whether one of the keyspaces has been emptied since `snapshot_if_large` took the snapshot."""
+    return snapshot.clear_count != _clear_count(spaces)
+
+
+def _clear_count(spaces: Mapping[bytes, Keyspace]) -> int:
+    return sum(space.clear_count for space in spaces.values())
 
 
 def copy_back(before: Mapping[bytes, Value], after: Keyspace, target: Keyspace, keys: Iterable[bytes]) -> None:

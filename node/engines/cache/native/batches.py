@@ -83,7 +83,9 @@ class BatchExecutor:
             space = None if database is None or database.shard != shard else database.space_to_read(keys)
         else:
             space = state.spaces.get(db)
-        if space is None or space.suspended or space.flush_to_wait_for(keys) is not None:
+        if space is None or space.suspended:
+            return None
+        if space.store is not None and space.store.writes.flush_to_wait_for(keys) is not None:
             return None
         values: list[Any] = list(map(space.data.get, keys))
         if set(map(type, values)) != ONLY_BYTES or sum(map(len, values)) > self._reply_bytes_max:

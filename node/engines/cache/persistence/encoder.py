@@ -1,6 +1,6 @@
-"""Turns the dirty keys of a persisted keyspace into writes to the key-value store, in groups of a bounded size.
+"""Turns the dirty keys of a bound keyspace into writes to the key-value store, in groups of a bounded size.
 
-A persisted keyspace holds Redis keys that are backed by the cluster's key-value store. A key is dirty if it was changed
+A bound keyspace holds Redis keys that are backed by the cluster's key-value store. A key is dirty if it was changed
 in memory and not proposed to the Raft log yet. Each group of writes becomes one proposal, which is applied atomically.
 
 A large container (a hash, list, set or sorted set) is stored as rows, one for each element, under an id. The key itself
@@ -58,7 +58,7 @@ class WriteEncoder:
     ) -> None:
         self._new_id = new_id
         self._space = space
-        self._rows = rows
+        self.rows = rows
         self._store_prefix = store_prefix
         self._rows_prefix = rows_prefix
 
@@ -76,14 +76,14 @@ class WriteEncoder:
         for key in dirty_keys:
             value = data.get(key)
             # The hot case, a string without a TTL, is stored as it is and needs no protobuf message.
-            if type(value) is bytes and key not in expiries and value[:1] != MAGIC_START and key not in self._rows:
+            if type(value) is bytes and key not in expiries and value[:1] != MAGIC_START and key not in self.rows:
                 group.writes[store_prefix + key] = value
                 group.size_bytes += len(value)
             else:
-                old_rows = self._rows.get(key)
+                old_rows = self.rows.get(key)
                 rows, operation = self._encode_key(key, now_ms)
                 # `_encode_key` makes a new `ContainerRows` when it stores all rows again, under a new id.
-                is_stored_in_full = rows is not None and self._rows[key] is not old_rows
+                is_stored_in_full = rows is not None and self.rows[key] is not old_rows
                 if is_stored_in_full and len(value or ()) > PROPOSAL_OPS_MAX:
                     # The container is too large for one proposal. Its rows are committed first, and then its head.
                     yield WriteGroup([key], {operation.key: operation}, prerequisite_rows=rows)
@@ -99,26 +99,32 @@ class WriteEncoder:
         if group.writes:
             yield group
 
+    def write_to_hold(self, key: bytes) -> WriteGroup:
+        """Return a group that replaces one key's whole value, and that changes nothing visible until it is proposed."""
+        self.rows.pop(key, None)
+        rows, operation = self._encode_key(key, self._space.clock())
+        return WriteGroup([key], {operation.key: operation}, prerequisite_rows=rows or iter(()))
+
     def _encode_key(self, key: bytes, now_ms: int) -> tuple[Iterator[Row] | None, KvOp]:
         """Return the rows to write first, if the value has any, and the operation on the key itself.
 
-        This also records in `_rows` whether the key is stored in rows from now on, and under which id.
+        This also records in `rows` whether the key is stored in rows from now on, and under which id.
         """
         value = self._space.data.get(key)
         expiry_ms = self._space.expiry_ms(key)
         name = self._store_prefix + key
         if value is None or (expiry_ms is not None and expiry_ms <= now_ms):
-            self._rows.pop(key, None)
+            self.rows.pop(key, None)
             return None, KvOp(kind=KvOp.DELETE, key=name)
         ttl_ms = 0 if expiry_ms is None else expiry_ms - now_ms
-        rows = self._rows.get(key)
+        rows = self.rows.get(key)
         if rows is not None and rows.value is value and rows.has_few_changes:  # Write only the changed rows.
             return rows.take_changed_rows(), KvOp(key=name, value=rows.head, ttl_ms=ttl_ms)
-        self._rows.pop(key, None)
+        self.rows.pop(key, None)
         if isinstance(value, bytes | Stream):  # These types are never stored in rows.
             return None, KvOp(key=name, value=pack(value), ttl_ms=ttl_ms)
         if len(value) <= PROPOSAL_OPS_MAX and len(packed := pack(value)) <= INLINE_CONTAINER_BYTES_MAX:
             return None, KvOp(key=name, value=packed, ttl_ms=ttl_ms)
         new_rows = ContainerRows.create(self._rows_prefix, value, self._new_id())
-        self._rows[key] = new_rows
+        self.rows[key] = new_rows
         return new_rows.all_rows(name), KvOp(key=name, value=new_rows.head, ttl_ms=ttl_ms)

@@ -1,6 +1,6 @@
-"""A flush: writes of a persisted keyspace that are proposed together, and the replies that wait for them.
+"""A flush: writes of a bound keyspace that are proposed together, and the replies that wait for them.
 
-A persisted keyspace holds Redis keys that are backed by the cluster's key-value store. Commands change its memory
+A bound keyspace holds Redis keys that are backed by the cluster's key-value store. Commands change its memory
 first. A flush then proposes the changed keys to the shard's Raft log, in one or more proposals. A key of the key-value
 store is called a name here, to distinguish it from a Redis key.
 """
@@ -13,12 +13,15 @@ from dataclasses import dataclass, field
 from tenfold.cluster.formats.kv_puts import encode_puts
 from tenfold.node.engines.cache.persistence.rows import Row
 from tenfold.node.engines.cache.reply import PendingReply
-from tenfold.node.replication.tickets import Latch, Proposal
+from tenfold.node.replication.state_machine.applier import Outcome
+from tenfold.node.replication.tickets import OK, Latch, Proposal
 from tenfold.proto.gen import entry_pb2
 from tenfold.proto.gen.kv_pb2 import KvCommand, KvOp
 
 PROPOSAL_OPS_MAX = 1000
 """A proposal ends after the key with which it reaches this many operations."""
+REPLACED = Outcome(OK, "", b"", index=0)
+"""The outcome of a proposal that never entered the log, because a committed write has replaced its value."""
 
 Write = bytes | KvOp | None
 """A value to put, another operation, or None to delete."""
@@ -63,7 +66,7 @@ class WriteGroup:
     writes: dict[bytes, Write] = field(default_factory=dict)
     size_bytes: int = 0
     prerequisite_rows: Iterator[Row] | None = None
-    """The elements of a large container (see `rows.py`), which must be committed first, in proposals of their own."""
+    """If not None, the group has one key and is held. These rows (see `rows.py`) must be committed before it."""
 
 
 class Flush:
@@ -74,23 +77,15 @@ class Flush:
         self.proposal_by_key: dict[bytes, Proposal] = {}
         self.held_replies: list[tuple[PendingReply, bytes]] = []
         """Each pending reply, with the content that it gets when all proposals are committed."""
-        self.late_heads: set[Proposal] = set()
-        """The proposals that are queued only after the rows of their large containers have been committed."""
-        self.later_writes: list[tuple[bytes, Proposal]] = []
-        """The writes of key-value clients to its keys that were proposed while it was in flight."""
+        self.replaced: list[Proposal] = []
+        """The held proposals of earlier flushes whose keys this one writes again. They share its outcome."""
         self._turn = 0
         self._replies_of_turn: dict[bytes, PendingReply] = {}
 
-    def is_delayed(self, key: bytes) -> bool:
-        """Return whether this flush has a write of the key that a new proposal could overtake."""
+    def was_refused(self, key: bytes) -> bool:
+        """Return whether this flush has a write of the key that has failed before it entered the log."""
         proposal = self.proposal_by_key.get(key)
-        if proposal is None or proposal.index:
-            return False
-        return proposal.outcome is not None or proposal in self.late_heads
-
-    def superseded_keys(self) -> set[bytes]:
-        """Return the keys that have a later write in the log, which the next leader may commit."""
-        return {key for key, proposal in self.later_writes if proposal.index}
+        return proposal is not None and not proposal.index and proposal.outcome is not None
 
     def hold_reply(self, reply: bytes, turn: int) -> PendingReply:
         """Return a pending reply that is set to `reply` after the commit.

@@ -14,8 +14,8 @@ from typing import cast
 
 from tenfold.node.engines.cache.memory.keyspace import RANDOM_KEY_ATTEMPTS
 from tenfold.node.engines.cache.memory.listing import ScanPage, as_scan_id
-from tenfold.node.engines.cache.persistence.keyspace import PersistedKeyspace
 from tenfold.node.engines.cache.persistence.rows import DATA, decode_record, prefix_end
+from tenfold.node.engines.cache.persistence.store import BoundStore
 from tenfold.node.engines.kv.machine import KvMachine
 from tenfold.node.replication.replica import Replica
 
@@ -32,37 +32,38 @@ class PersistedListing:
     """
 
     def __init__(
-        self, space: PersistedKeyspace, replica: Replica, scans: dict[int, list[bytes]], tokens: Iterator[int]
+        self, store: BoundStore, replica: Replica, scans: dict[int, list[bytes]], tokens: Iterator[int]
     ) -> None:
         self._scans = scans
         self._tokens = tokens
-        self._space = space
+        self._store = store
+        self._space = store.space
         self._view = replica.state.view("kv")
-        self._store = cast("KvMachine", replica.applier.machines["kv"])
-        self._start = DATA + space.store_prefix
+        self._machine = cast("KvMachine", replica.applier.machines["kv"])
+        self._start = DATA + store.prefix
         self._end = prefix_end(self._start)
 
     async def fill_count_cache(self) -> None:
         """Count the stored keys in steps, so that `size` and `random_key` find most counts cached."""
         position: bytes | None = self._start
         while position is not None:
-            position = self._store.range_counts.count(self._view, position, self._end, KEYS_PER_TURN).next_key
+            position = self._machine.range_counts.count(self._view, position, self._end, KEYS_PER_TURN).next_key
             await asyncio.sleep(0)
 
     def _count_stored(self) -> int:
         """Return the number of this database's keys in the store, including expired ones that are not deleted yet."""
-        return self._store.range_counts.count(self._view, self._start, self._end, math.inf).keys
+        return self._machine.range_counts.count(self._view, self._start, self._end, math.inf).keys
 
     def _exists(self, key: bytes, uncommitted: set[bytes]) -> bool:
         """Return whether a key exists and has not expired. This does not load it into memory.
 
-        `uncommitted` is the result of the keyspace's `uncommitted_keys`, which the caller computes once.
+        `uncommitted` is the result of `WriteBuffer.uncommitted_keys`, which the caller computes once.
         """
         space = self._space
         if key in space.data or key in uncommitted:
             return space.is_live_in_memory(key)
-        stored = space.read_stored(key)
-        return stored is not None and not stored.is_expired(space.shard_time_ms())
+        stored = self._store.read_stored(key)
+        return stored is not None and not stored.is_expired(self._store.shard_time_ms())
 
     def size(self) -> int:
         """Return the number of keys that exist, for DBSIZE.
@@ -70,13 +71,13 @@ class PersistedListing:
         If very many keys in memory have an expiry time, it may include some that have just expired.
         """
         space = self._space
-        prefix = space.store_prefix
-        uncommitted = space.uncommitted_keys()
-        due = self._store.keys_due(self._view, space.shard_time_ms())
+        prefix = self._store.prefix
+        uncommitted = self._store.writes.uncommitted_keys()
+        due = self._machine.keys_due(self._view, self._store.shard_time_ms())
         expired_in_store = (name.removeprefix(prefix) for name in due if name.startswith(prefix))
         # The store's count may be wrong for these keys, so take them out of it and check each one.
         uncertain_keys = uncommitted.union(space.expired_keys(), expired_in_store)
-        counted_by_store = sum(space.read_stored(key) is not None for key in uncertain_keys)
+        counted_by_store = sum(self._store.read_stored(key) is not None for key in uncertain_keys)
         existing = sum(self._exists(key, uncommitted) for key in uncertain_keys)
         return self._count_stored() - counted_by_store + existing
 
@@ -85,13 +86,13 @@ class PersistedListing:
 
     def random_key(self) -> bytes | None:
         """Return a random key, or None if there is none."""
-        uncommitted = self._space.uncommitted_keys()
+        uncommitted = self._store.writes.uncommitted_keys()
         stored_count = self._count_stored()
         attempts = RANDOM_KEY_ATTEMPTS if stored_count else 0  # Without stored keys, listing all keys is cheap.
         for _ in range(attempts):
             # `key_at` returns None for a rank beyond the stored keys. Such a rank stands for an uncommitted key.
             rank = self._space.memory.random.randrange(stored_count + len(uncommitted))
-            name = self._store.range_counts.key_at(self._view, self._start, self._end, rank)
+            name = self._machine.range_counts.key_at(self._view, self._start, self._end, rank)
             key = self._space.memory.random.choice(sorted(uncommitted)) if name is None else name[len(self._start) :]
             if self._exists(key, uncommitted):
                 return key
@@ -104,8 +105,8 @@ class PersistedListing:
         The second result is the first key of the next page, or None after the last page.
         """
         space = self._space
-        shard_time_ms = space.shard_time_ms()
-        uncommitted = space.uncommitted_keys()
+        shard_time_ms = self._store.shard_time_ms()
+        uncommitted = self._store.writes.uncommitted_keys()
         keys = []
         next_key = None
         for visited, (name, record) in enumerate(self._view.scan(self._start + first_key, self._end)):

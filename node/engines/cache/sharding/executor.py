@@ -1,7 +1,8 @@
 """Runs Redis commands on the keys of shards that this node serves. The `Router` decides where they run.
 
 A persisted database is also written to "the store", the cluster's replicated key-value store, and a flush is one batch
-of such writes. A keyspace is suspended, and serves no command, from a failed flush until its other flushes have ended.
+of such writes. A keyspace is suspended, and serves no command, from a failed flush until its other flushes have ended,
+and after a change of mode until the writes of the earlier mode have ended.
 
 Invariant: in a persisted database, a reply is held back until everything that the command wrote or read is committed.
 The exception is the write-back mode, which waits only when too many keys are uncommitted.
@@ -21,7 +22,7 @@ from tenfold.node.engines.cache.commands.spec import Command
 from tenfold.node.engines.cache.environment import DEADLINE_S, Environment
 from tenfold.node.engines.cache.errors import RedisError
 from tenfold.node.engines.cache.memory.keyspace import Keyspace
-from tenfold.node.engines.cache.memory.scratch import MultiShardKeyspace, copy_back
+from tenfold.node.engines.cache.memory.scratch import MultiShardKeyspace, copy_back, is_outdated
 from tenfold.node.engines.cache.reply import Context, PendingReply, Reply, reply_after_all
 from tenfold.node.engines.cache.resp import OK_REPLY, RESP2, Raw, Result, encode, encode_in_slices, is_long
 from tenfold.node.engines.cache.scripting.runner import ScriptRunner
@@ -70,7 +71,11 @@ def _finish_writes(spaces: dict[bytes, Keyspace], written_words: Sequence[bytes]
 
 def _pending_commits(keys_by_space: KeysBySpace) -> list[PendingReply]:
     """Return the commits that the reply to a command on these keys must wait for."""
-    return [commit for space, keys in keys_by_space.items() if (commit := space.pending_commit(keys)) is not None]
+    commits: list[PendingReply] = []
+    for space, keys in keys_by_space.items():
+        if space.store is not None:
+            commits += space.store.writes.pending_commits(keys)
+    return commits
 
 
 class LocalExecutor:
@@ -132,7 +137,8 @@ class LocalExecutor:
             self._env.require_upgraded_nodes(command.name, command.needs_upgrade)
         if command.write:
             for space, keys in keys_by_space.items():
-                space.check_store_limits(command.name, keys, args)
+                if space.store is not None:
+                    space.store.check_limits(command.name, keys, args)
 
     def _call(
         self, command: Command, function: Callable[..., Result], space: Keyspace, context: Context, args: list[bytes]
@@ -160,18 +166,19 @@ class LocalExecutor:
         write = command.write
         if space.suspended or (write and key in space.busy_keys):
             return None
+        store = space.store
         try:
-            if write:
-                space.check_store_limits(command.name, [key], args)
+            if write and store is not None:
+                store.check_limits(command.name, [key], args)
             result = command.function(space, *args[1:])
         except RedisError as error:
             space.finish_write(key)
             error_reply = encode(error, RESP2)
-            flush = space.flush_to_wait_for([key])
+            flush = None if store is None else store.writes.flush_to_wait_for([key])
             return error_reply if flush is None else flush.hold_reply(error_reply, self.turn)
         if write:
             space.finish_write(key, args)
-        flush = space.flush_to_wait_for([key])
+        flush = None if store is None else store.writes.flush_to_wait_for([key])
         if self._env.memory.over_limit:
             self._env.memory.evict()
         if flush is not None:
@@ -186,7 +193,10 @@ class LocalExecutor:
         `pending` is set to OK at once, or in a persisted database when the next flush is committed.
         """
         space.put_strings(pairs)
-        space.acknowledge(pending, OK_REPLY)
+        if space.store is None:
+            pending.set_reply(OK_REPLY)
+        else:
+            space.store.writes.hold_reply(pending, OK_REPLY)
         if self._env.memory.over_limit:
             self._env.memory.evict()
 
@@ -209,7 +219,8 @@ class LocalExecutor:
 
         `spaces` gives the keyspace of each key, and `snapshot` is a scratch keyspace that shares their values.
         The caller has marked the keys as busy when it took the snapshot, and this releases them.
-        Returns None, with nothing changed, if this node has lost the leadership of a shard meanwhile.
+        Returns None, with nothing changed, if this node has lost the leadership of a shard meanwhile, or if the
+        database was emptied or got another mode.
         The command's RedisError is returned as the reply, and waits for commits as in `run_locally`.
         """
         values_before = snapshot.data.copy()
@@ -231,7 +242,11 @@ class LocalExecutor:
             outcome = await asyncio.to_thread(compute_reply)
             with suppress(RedisError):  # Another node leads.
                 current_states = [await self._leases.wait_for_lease(state.replica.shard) for state in states]
-                if current_states == states:  # No shard has had a new term, which would have replaced its state.
+                # A new term replaces a shard's state, and a change of mode its keyspace.
+                is_same = current_states == states and all(
+                    state.spaces.get(context.db) is spaces[key] for key, state in local_keys.items()
+                )
+                if is_same and not is_outdated(snapshot, spaces):
                     return self.run_locally(command, local_keys, context, args, apply_changes)
             return None
         finally:  # Whatever the outcome, the writes that wait for these keys may run now.

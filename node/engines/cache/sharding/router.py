@@ -260,7 +260,8 @@ class Router:
         A plain SET in a persisted database starts a batch in `batches` instead.
         """
         space = state.spaces.get(db) or state.space(db)
-        if space.replies_immediately:  # The database is only in memory, so GET and SET have shortcuts.
+        store = space.store
+        if store is None:  # The database is only in memory, so GET and SET have shortcuts.
             if command is GET and type(space.data.get(key)) is bytes:
                 value = space.find(key, bytes)
                 return NULL_REPLY[context.proto] if value is None else b"$%d\r\n%b\r\n" % (len(value), value)
@@ -270,7 +271,7 @@ class Router:
             shard = state.replica.shard
             batches[shard] = SetBatch(self, shard, context, state, args, space.busy_keys)
             return batches[shard]
-        elif command is not GET and command is not SET and space.needs_preload(key):  # That check reads the store.
+        elif command is not GET and command is not SET and store.needs_preload(key):  # That check reads the store.
             return None
         return self._executor.run_on_key(command, space, context, args) if set(map(type, args)) == ONLY_BYTES else None
 
@@ -423,7 +424,8 @@ class Router:
         for shard, state in states.items():
             if self._must_park(shard, state, context.db):
                 routed = retry_of or RoutedCommand(self, shard, context, args, command, forwarded=forwarded)
-                return self.park(routed, shard)
+                # With the lease, there is no leader to prompt, and prompting would take no time.
+                return self.park(routed, shard, None if state is None else lambda _: asyncio.sleep(RETRY_PAUSE_S))
         local_states = {shard: state for shard, state in states.items() if state is not None}
         if len(local_states) == len(states):  # This node serves all keys.
             local_keys = {key: local_states[shard] for key, shard in key_shards.items()}
@@ -434,7 +436,8 @@ class Router:
                 )
             if retry_of is None or not retry_of.is_preloaded:  # Only once, because one value may evict another.
                 for key, state in local_keys.items():
-                    if state.space(context.db).needs_preload(key):
+                    store = state.space(context.db).store
+                    if store is not None and store.needs_preload(key):
                         routed = retry_of or RoutedCommand(
                             self, key_shards[key], context, args, command, forwarded=forwarded
                         )
@@ -468,7 +471,7 @@ class Router:
         spaces: dict[bytes, Keyspace],
         snapshot: Keyspace,
     ) -> bytes:
-        """Run a command on a thread, and start it again if another node has become the leader meanwhile.
+        """Run a command on a thread, and start it again if its snapshot has become outdated meanwhile.
 
         `spaces` gives the keyspace of each key, and `snapshot` is the scratch keyspace that the thread reads.
         """
@@ -480,9 +483,9 @@ class Router:
     async def _preload(self, db: int, local_keys: LocalKeys, shard: int) -> None:
         """Load a command's large containers. The shard's later commands are parked too, which keeps them in order."""
         for key, state in local_keys.items():
-            if (space := state.spaces.get(db)) is not None:
+            if (store := state.stores.get(db)) is not None:
                 try:
-                    await space.preload(key, self._env.slices)
+                    await store.preload(key, self._env.slices)
                 except Exception as failure:  # Only this command fails, and the queue goes on.
                     loader = self._parked[shard].pop(0)
                     loader.set_reply(encode(RedisError(f"ERR the stored value cannot be read: {failure!r}"), RESP2))
@@ -502,7 +505,7 @@ class Router:
         """Return whether a command has to wait for a shard. It may not overtake commands that already do.
 
         `state` is None unless this node holds the shard's lease. The command also waits while its database is suspended
-        after a failed commit, and while no other node is known to lead the shard.
+        by a failed commit or a change of mode, and while no other node is known to lead the shard.
         """
         if shard in self._parked:
             return True

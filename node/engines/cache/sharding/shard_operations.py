@@ -16,6 +16,7 @@ from tenfold.client.cache.settings import MEMCACHED_DATABASE
 from tenfold.cluster.pieces import Pieces
 from tenfold.node.engines.cache.commands.arguments import ScanOptions
 from tenfold.node.engines.cache.engine import CacheEngine
+from tenfold.node.engines.cache.environment import DEADLINE_S, RETRY_PAUSE_S
 from tenfold.node.engines.cache.memory.keyspace import EXACT_COUNT_KEYS, Keyspace
 from tenfold.node.engines.cache.memory.values import TYPE_NAMES
 from tenfold.node.engines.cache.reply import Context, wait_for_reply
@@ -71,18 +72,35 @@ async def run_on_shard(engine: CacheEngine, context: Context, operation: bytes, 
     if operation in (b"SIZE", b"ANY"):
         await state.listing(context.db).fill_count_cache()
         state = await engine.leases.wait_for_lease(int(shard))  # The lease may have ended while the keys were counted.
-    if operation == b"FLUSH":
-        is_flushdb = bool(words)  # FLUSHDB is marked by an extra argument. FLUSHALL has none.
-        return await _delete_all_keys(state, {context.db} if is_flushdb else _databases_with_keys(engine, state))
+    if operation == b"FLUSH" and not words:  # FLUSHDB is marked by an extra argument. FLUSHALL has none.
+        state = await _wait_while_suspended(engine, state, partial(_databases_with_keys, engine))
+        return await _delete_all_keys(state, _databases_with_keys(engine, state))
     if operation == b"COUNT":
         counts: list[int] = []  # Two numbers for each database.
         for db in map(int, words):
             counts += await _run_leased(engine, state, partial(_count_keys, db=db))
             state = await engine.leases.wait_for_lease(int(shard))
         return encode(counts, RESP2)
+    state = await _wait_while_suspended(engine, state, lambda _: {context.db})
+    if operation == b"FLUSH":
+        return await _delete_all_keys(state, {context.db})
     if operation == b"DROP":
         return encode(await _run_leased(engine, state, lambda state: state.invalidate(context.db, *words)), RESP2)
     return _run_on_database(state, context.db, operation, words)
+
+
+async def _wait_while_suspended(
+    engine: CacheEngine, state: ShardState, databases: Callable[[ShardState], set[int]]
+) -> ShardState:
+    """Return the shard's state once none of these databases has keys on their way that it does not know of.
+
+    Raises TRYAGAIN if another node leads, and TimeoutError after DEADLINE_S.
+    """
+    async with asyncio.timeout(DEADLINE_S):
+        while any(state.space(db).suspended for db in databases(state)):
+            await asyncio.sleep(RETRY_PAUSE_S)
+            state = await engine.leases.wait_for_lease(state.replica.shard)
+    return state
 
 
 async def _run_leased(engine: CacheEngine, state: ShardState, start: Callable[[ShardState], Pieces[Result]]) -> Result:
@@ -170,8 +188,7 @@ async def _delete_all_keys(state: ShardState, dbs: set[int]) -> bytes:
     state.host.changes.record_everything()
     commits = state.host.changes.pending_deliveries()
     for db in dbs:
-        if (commit := state.delete_all_keys(db)) is not None:
-            commits.append(commit)
+        commits += state.delete_all_keys(db)
     for commit in commits:
         await wait_for_reply(commit)
     return OK_REPLY

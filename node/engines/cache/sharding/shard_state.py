@@ -6,6 +6,9 @@ A keyspace (`space`) holds the keys of one database in the shard. A container is
 or a hash. A persisted database is also written to the cluster's key-value store, where a large container has one row
 per element. Those rows are orphaned once their container is deleted or replaced. In the write-back mode, a write is
 acknowledged before it is committed to the store, so the next leader inherits the writes that are still uncommitted.
+
+When a persisted database gets other settings, its keyspace *drains*: it serves no command, but still commits its writes
+and orders them against those of key-value clients. A new keyspace for the same keys is suspended until it has finished.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ from msgspec import msgpack
 
 from tenfold.client.cache import PERSISTED_MODES, Settings
 from tenfold.client.cache.settings import MEMCACHED_DATABASE
+from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.limits import MIB, Limits
 from tenfold.cluster.pieces import Pieces
 from tenfold.node.engines.cache.change_feed import ChangeFeed
@@ -32,9 +36,9 @@ from tenfold.node.engines.cache.memory.stream import Stream
 from tenfold.node.engines.cache.memory.usage import NodeMemory
 from tenfold.node.engines.cache.persistence.flush import PROPOSAL_OPS_MAX, build_proposal
 from tenfold.node.engines.cache.persistence.handover import InheritedWrites
-from tenfold.node.engines.cache.persistence.keyspace import PersistedKeyspace
 from tenfold.node.engines.cache.persistence.listing import PersistedListing
 from tenfold.node.engines.cache.persistence.rows import OrphanSweeper, shard_rows_prefix
+from tenfold.node.engines.cache.persistence.store import BoundStore
 from tenfold.node.engines.cache.reply import PendingReply
 from tenfold.node.engines.cache.resp import NULL_REPLY, RESP2, encode
 from tenfold.node.replication.replica import Replica
@@ -54,6 +58,7 @@ SWEEP_PASS_PAUSE_S = 60.0
 """The pause after a complete pass over the shard's rows."""
 NEXT_WAITER_S = 0.1
 """The next blocked client is woken after this long if the one before it has not taken an element."""
+DRAIN_POLL_S = 0.01
 
 DatabaseKey = tuple[int, bytes]
 """A database number and a key."""
@@ -156,6 +161,9 @@ class ShardState:
         self.lease_until_s = 0.0
         """Until this time on the monotonic clock, the lease need not be checked with Raft."""
         self.spaces: dict[int, Keyspace] = {}
+        self.stores: dict[int, BoundStore] = {}
+        """The stores of those keyspaces that have one."""
+        self.draining: list[BoundStore] = []
         self.locks: dict[DatabaseKey, bytes] = {}
         """The token of each lock's holder."""
         self.lock_grants: dict[DatabaseKey, object] = {}
@@ -186,6 +194,15 @@ class ShardState:
         self._last_imported: DatabaseKey | None = None
         """The key that arrived last from the previous leader, which `abort_import` checks."""
 
+    @property
+    def is_current(self) -> bool:
+        """Whether the replica still leads in the term of this state."""
+        return self.replica.leading and self.core.term == self.term
+
+    def spawn(self, work: Coroutine[object, None, None]) -> None:
+        """Start a background task."""
+        self.host.spawn(work)
+
     def space(self, db: int) -> Keyspace:
         """Return the keyspace of a database, and create it on first use."""
         space = self.spaces.get(db)
@@ -200,13 +217,22 @@ class ShardState:
         space: Keyspace
         if db == MEMCACHED_DATABASE:
             space = MemcachedKeyspace(host.clock, host.memory, self.key_changed, host.memcached, self._cas_tokens)
-        elif host.settings[db].write in PERSISTED_MODES:
-            space = PersistedKeyspace(db, host, self)
-            new_listing = partial(PersistedListing, space, self.replica, self.scans, host.tokens)
-            return space, _Companions(new_listing, partial(InheritedWrites, space, self.replica))
         else:
             space = Keyspace(db, host.clock, host.memory, self.key_changed)
+            if host.settings[db].write in PERSISTED_MODES:
+                return space, self._bind(space)
         return space, _Companions(partial(MemoryListing, space, self.term), partial(DirectImport, space))
+
+    def _bind(self, space: Keyspace) -> _Companions:
+        """Give a new keyspace its store. Raises TenfoldError if the keys of a commit in flight cannot be read."""
+        try:
+            store = self.stores[space.db] = BoundStore(space, self.host, self)
+        except TenfoldError:
+            space.close()
+            raise
+        self._suspend_successors()
+        new_listing = partial(PersistedListing, store, self.replica, self.scans, self.host.tokens)
+        return _Companions(new_listing, partial(InheritedWrites, store, self.replica))
 
     def _companions_of(self, db: int) -> _Companions:
         self.space(db)
@@ -217,7 +243,7 @@ class ShardState:
         return self._companions_of(db).new_listing()
 
     def reset_database(self, db: int) -> None:
-        """Discard a database's memory. The acknowledged writes of a persisted one are flushed first.
+        """Discard a database's memory. A persisted one is drained first.
 
         Every watched or awaited key of the database counts as changed, and all scans in `scans` start again.
         """
@@ -228,8 +254,9 @@ class ShardState:
             incoming.abandon()
         self.key_counts.pop(db, None)
         self.scans.clear()  # What their lists mean depends on the persistence.
-        if space is not None:
-            space.flush()
+        if (store := self.stores.pop(db, None)) is not None:
+            self._start_draining(store)
+        elif space is not None:
             space.close()
         for key_db, key in dict.fromkeys((*self.watched, *self.blocked_clients)):
             if key_db == db:
@@ -237,6 +264,35 @@ class ShardState:
         if self.host.changes.followers and db != MEMCACHED_DATABASE:
             self.host.changes.record_everything()
             self.listen_to_store()
+        elif store is not None and any(lock_db == db for lock_db, _ in self.locks):
+            with suppress(TenfoldError):  # The next command tries again.
+                self.space(db)  # Only a keyspace keeps key-value clients from writing a key that a script has read.
+
+    def _start_draining(self, store: BoundStore) -> None:
+        store.writes.flush()
+        if store.writes.is_empty or not self.is_current:
+            store.space.close()
+        else:
+            self.draining.append(store)
+            self.spawn(self._drain(store))
+
+    async def _drain(self, store: BoundStore) -> None:
+        """Close a keyspace once its writes have ended, or the term has."""
+        while self.is_current and not store.writes.is_empty:
+            await asyncio.sleep(DRAIN_POLL_S)
+        store.space.close()
+        self.draining.remove(store)
+        self._suspend_successors()
+
+    def _suspend_successors(self) -> None:
+        """Suspend exactly those keyspaces whose keys a draining one may still write."""
+        for store in self.stores.values():
+            store.writes.set_awaits_predecessor(any(map(store.overlaps, self.draining)))
+
+    async def wait_until_drained(self) -> None:
+        """Wait until no keyspace with earlier settings has a write left."""
+        while self.draining:
+            await asyncio.sleep(DRAIN_POLL_S)
 
     def listen_to_store(self) -> None:
         """Create the keyspaces of all persisted databases, so that the writes of key-value clients are noticed."""
@@ -255,14 +311,14 @@ class ShardState:
 
     def _delete_expired(self) -> Pieces[None]:
         for space in list(self.spaces.values()):
-            if space.replies_immediately:  # The key-value store expires persisted keys.
+            if space.store is None:  # The key-value store expires persisted keys.
                 yield from space.sweep_expired()
                 yield from space.sweep_expired_fields()
 
     def _sweep_orphaned_rows(self) -> None:
         """Propose to delete some orphaned rows, if a database is persisted and the pause since the last try is over."""
         now_s = self.host.monotonic()
-        if now_s < self.next_sweep_s or not any(space.uses_rows for space in self.spaces.values()):
+        if now_s < self.next_sweep_s or not self.stores:
             return
         orphans = self._sweeper.find_orphans(PROPOSAL_OPS_MAX)
         if orphans is None:  # The pass over all containers is complete.
@@ -274,7 +330,7 @@ class ShardState:
 
     def _has_rows_in_memory(self, prefix: bytes) -> bool:
         """Return whether the rows under `prefix` belong to a container in memory, whose head may be uncommitted."""
-        return any(space.has_rows(prefix) for space in self.spaces.values())
+        return any(store.has_rows(prefix) for store in (*self.stores.values(), *self.draining))
 
     @property
     def needs_slow_path(self) -> bool:
@@ -312,8 +368,8 @@ class ShardState:
                 del self.watched[key_db, key]
         return (yield from self.space(db).invalidate(selector, name))
 
-    def delete_all_keys(self, db: int) -> PendingReply | None:
-        """Delete a database's keys and break the watches on them. Return the commit to wait for, if there is one."""
+    def delete_all_keys(self, db: int) -> list[PendingReply]:
+        """Delete a database's keys and break the watches on them. Return the commits to wait for."""
         self.key_counts.pop(db, None)
         space = self.space(db)
         for key_db, key in list(self.watched):
@@ -389,8 +445,8 @@ class ShardState:
         """
         if self._expiry_task is not None:  # The keys must not change while they are handed over.
             self._expiry_task.cancel()
-        for space in self.spaces.values():
-            space.flush()
+        for store in self.stores.values():
+            store.writes.flush()
         self.wake_lock_waiters()
         blocked_clients = self.blocked_clients
         self.blocked_clients = {}
@@ -401,7 +457,8 @@ class ShardState:
     @property
     def has_keys_to_hand_over(self) -> bool:
         """Whether memory holds any key, or a deletion that is not committed yet."""
-        return any(space.data or space.uncommitted_keys() for space in self.spaces.values())
+        has_writes = any(store.writes.uncommitted_keys() for store in self.stores.values())
+        return has_writes or any(space.data for space in self.spaces.values())
 
     def export_page(self, cursor: int, *, splits_all_types: bool) -> bytes:
         """Encode a page of keys for the next leader, as a MessagePack array of a cursor and the keys' entries.
@@ -427,9 +484,11 @@ class ShardState:
     def _export_keys(self, splits_all_types: bool) -> Iterator[ExportedKey]:
         """Yield the keys of all databases for the next leader."""
         for db, space in list(self.spaces.items()):
+            store = self.stores.get(db)
+            keys = list(space.data) if store is None else store.start_handover()
             # Any other key can leave memory between two pages, once its flush has ended. That is no deletion.
-            deleted = {key for key in space.uncommitted_keys() if key not in space.data}
-            for key in space.start_handover():
+            deleted = set() if store is None else {key for key in keys if key not in space.data}
+            for key in keys:
                 if self.spaces.get(db) is not space:  # It was reset between two pages. Its keys were not deleted.
                     break
                 value = space.data.get(key)
@@ -483,5 +542,5 @@ class ShardState:
 
     def close(self) -> None:
         """Free the memory of all keyspaces."""
-        for space in self.spaces.values():
+        for space in (*self.spaces.values(), *(store.space for store in self.draining)):
             space.close()

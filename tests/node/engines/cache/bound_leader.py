@@ -9,7 +9,7 @@ from msgspec import msgpack
 from tenfold.client.cache import Settings
 from tenfold.cluster.errors import Code
 from tenfold.node.engines.cache.memory.values import unpack
-from tenfold.node.engines.cache.persistence import keyspace
+from tenfold.node.engines.cache.persistence import write_buffer
 from tenfold.node.engines.cache.reply import Context
 from tenfold.node.engines.cache.sharding import shard_state
 from tests.client.cache.cache_world import BOUND, CacheWorld
@@ -31,14 +31,14 @@ class Leader:
         return await self.engine.router.query(Context(db=BOUND), command.encode().split())
 
     async def flush(self):
-        self.space.flush()
-        await self.world.until(lambda: not self.space.flushes_in_flight, "the flush has ended")
+        self.space.store.writes.flush()
+        await self.world.until(lambda: not self.space.store.writes.flushes_in_flight, "the flush has ended")
 
     def rejecting_proposals(self, when=lambda proposal: True):
-        propose = self.space._ordering.propose_own
+        propose = self.space.store.writes.propose
         return patch.object(
-            self.space._ordering,
-            "propose_own",
+            self.space.store.writes,
+            "propose",
             lambda proposal: proposal.fail(Code.OVERLOADED) if when(proposal) else propose(proposal),
         )
 
@@ -67,5 +67,5 @@ async def bound_leader(write="back", **options):
             server.engine.env.settings[BOUND] = Settings(write=write, store="users/")
             server.engine.env.key_prefixes[BOUND] = b"users/"
         engine = world.servers[(await world.wait_for_leader()).config.node].engine
-        with patch.object(keyspace, "WRITE_BACK_DELAY_S", 3600), patch.object(shard_state, "PAGE_BYTES", 0):
+        with patch.object(write_buffer, "WRITE_BACK_DELAY_S", 3600), patch.object(shard_state, "PAGE_BYTES", 0):
             yield Leader(world, engine, await engine.leases.wait_for_lease(1))

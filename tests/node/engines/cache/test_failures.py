@@ -10,7 +10,7 @@ from tenfold.client.cache import CACHE_DATABASE, pack
 from tenfold.node.engines.cache.durable import forwarding, receipts
 from tenfold.node.engines.cache.durable.service import DurableService
 from tenfold.node.engines.cache.errors import QUOTED_BYTES_MAX, RedisError, unknown_subcommand
-from tenfold.node.engines.cache.persistence.keyspace import PersistedKeyspace
+from tenfold.node.engines.cache.persistence.store import BoundStore
 from tenfold.node.engines.cache.reply import Context, wait_for_reply
 from tenfold.node.engines.cache.resp import SLICE_ELEMENTS
 from tenfold.node.engines.cache.sharding import shard_operations
@@ -83,7 +83,7 @@ async def test_info_does_not_scan_a_large_persisted_database_each_time(monkeypat
         client = world.client(db=1)
         await client.mset(dict.fromkeys("abc", 1))
         assert (await client.info())["db1"]["keys"] == 3
-        monkeypatch.setattr(PersistedKeyspace, "keys", None)
+        monkeypatch.setattr(BoundStore, "keys", None)
         assert (await client.info())["db1"]["keys"] == 3
 
 
@@ -153,5 +153,5 @@ async def test_an_error_of_a_slow_command_waits_for_the_commit_of_the_write_that
             reply = await wait_for_reply(database.engine.router.serve(Context(db=2), [b"SINTER", b"list", b"other"]))
         instant_thread.assert_awaited_once()
         assert reply.startswith(b"-WRONGTYPE")
-        assert database.space.read_stored(b"list") is not None
+        assert database.space.store.read_stored(b"list") is not None
         assert not database.space.busy_keys

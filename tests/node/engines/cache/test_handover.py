@@ -24,7 +24,7 @@ def receive(database, key, value):
 
 async def wait_until_written_back(database):
     space = database.space
-    await database.world.until(lambda: not (space.dirty or space.flushes_in_flight), "all is written")
+    await database.world.until(lambda: space.store.writes.is_empty, "all is written")
 
 
 async def finish_takeover(database):
@@ -45,7 +45,7 @@ async def test_a_delete_at_the_new_leader_is_not_undone_by_the_handover(monkeypa
             lambda: all(engine.env.settings[2].write == "back" for engine in engines.values()), "it is set"
         )
         with monkeypatch.context() as patched:
-            patched.setattr("tenfold.node.engines.cache.persistence.keyspace.WRITE_BACK_DELAY_S", 3600)
+            patched.setattr("tenfold.node.engines.cache.persistence.write_buffer.WRITE_BACK_DELAY_S", 3600)
             await world.client(name, db=2).mset({"deleted": "in memory", "kept": "in memory"})
         may_hand_over = asyncio.Event()
 
@@ -93,14 +93,14 @@ async def test_a_container_whose_parts_arrive_slowly_is_written_back_whole():
         await wait_until_written_back(database)
         receive(database, b"list", deque([b"second"]))
         await finish_takeover(database)
-        database.space.forget(b"list")
+        database.space.store.forget(b"list")
         assert await database.query("LRANGE", "list", 0, -1) == [b"first", b"second"]
 
 
 async def test_a_stopping_leader_waits_to_hand_over_a_deletion(monkeypatch):
     async with asyncio.timeout(30), World(nodes=1, shards=1) as world, PersistedDatabase(world, "back") as database:
         await database.kv.put("users/key", "stored")
-        monkeypatch.setattr("tenfold.node.engines.cache.persistence.keyspace.WRITE_BACK_DELAY_S", 3600)
+        monkeypatch.setattr("tenfold.node.engines.cache.persistence.write_buffer.WRITE_BACK_DELAY_S", 3600)
         await database.query("DEL", "key")
         monkeypatch.setattr(database.engine.leaders, "leader", lambda shard: "n2")
         assert database.engine.handover.has_pending_handover()

@@ -1,6 +1,5 @@
 """A new leader drops the inherited writes of a write-back database that are outdated, and adopts the others."""
 
-import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace
 
@@ -9,7 +8,6 @@ from msgspec import msgpack
 
 from tenfold.client.cache import Settings
 from tenfold.node.engines.cache.memory.values import pack
-from tenfold.node.engines.cache.persistence.handover import IN_FLIGHT_WAIT_S
 from tests.client.cache.cache_world import BOUND, CacheWorld
 
 pytestmark = pytest.mark.virtual_time
@@ -32,7 +30,7 @@ async def new_leader(inherited, write="back"):
 async def adopt_and_read_store(world, state):
     await state.adopt_inherited_writes(source_term=state.term - 1)
     space = state.space(BOUND)
-    await world.until(lambda: not (space.dirty or space.flushes_in_flight), "all is written")
+    await world.until(lambda: space.store.writes.is_empty, "all is written")
     return (await world.get(b"users/key")).value or None
 
 
@@ -63,11 +61,3 @@ async def test_a_put_that_the_change_feed_has_dropped_is_not_undone(monkeypatch)
         await world.put(b"users/key", b"newer")
         await world.put(b"other", b"pushes the put out of the feed")
         assert await adopt_and_read_store(world, state) == b"newer"
-
-
-async def test_writes_that_stay_in_flight_delay_the_adoption_only_for_a_while():
-    async with new_leader(b"inherited") as (world, state):
-        state.space(BOUND).mark_busy([b"key"])
-        began_at = world.loop.time()
-        assert await asyncio.wait_for(adopt_and_read_store(world, state), 2 * IN_FLIGHT_WAIT_S) == b"stored"
-        assert world.loop.time() - began_at >= IN_FLIGHT_WAIT_S

@@ -280,7 +280,7 @@ async def test_a_load_does_not_undo_a_write_to_the_store():
             await database.kv.put("users/k", "newer")
             run_at_once(pieces)
 
-        await database.space.preload(b"k", Mock(run=write_midway))
+        await database.space.store.preload(b"k", Mock(run=write_midway))
         assert await database.query("GET", "k") == b"newer"
 
 

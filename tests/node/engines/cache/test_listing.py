@@ -6,7 +6,7 @@ import random
 import pytest
 
 from tenfold.node.engines.cache.memory.keyspace import Keyspace
-from tenfold.node.engines.cache.persistence.keyspace import PersistedKeyspace
+from tenfold.node.engines.cache.persistence.store import BoundStore
 from tests.node.engines.cache.persisted_database import PersistedDatabase
 from tests.node.protocols.redis.redis_world import World
 
@@ -20,7 +20,7 @@ async def test_commands_on_all_keys_need_no_list_of_all_keys(write, monkeypatch)
         keys = {b"key %d" % number for number in range(700)}
         await client.mset(dict.fromkeys(keys, 1))
         monkeypatch.delattr(Keyspace, "keys")
-        monkeypatch.delattr(PersistedKeyspace, "keys")
+        monkeypatch.delattr(BoundStore, "keys")
         assert await client.dbsize() == 700
         await client.delete("key 1", "key 2")
         await client.set("new", 1)

@@ -15,7 +15,7 @@ from tenfold.node.engines.cache.errors import RedisError
 from tenfold.node.engines.cache.memory.sizes import estimate_bytes
 from tenfold.node.engines.cache.memory.values import MAGIC, pack
 from tenfold.node.engines.cache.persistence.flush import PROPOSAL_OPS_MAX, build_proposal
-from tenfold.node.engines.cache.persistence.keyspace import WRITE_BACK_DELAY_S
+from tenfold.node.engines.cache.persistence.write_buffer import WRITE_BACK_DELAY_S
 from tenfold.node.engines.cache.reply import Context, PendingReply, wait_for_reply
 from tenfold.node.placement.leadership_transfer import start_transfer
 from tenfold.node.replication.tickets import Latch
@@ -31,7 +31,10 @@ async def test_each_write_mode_persists_and_sees_external_writes(mode):
         now = asyncio.get_running_loop().time()
         reply = database.engine.router.serve(Context(db=2), [b"SET", b"1", b"Ada"])
         if mode == "back":
-            assert reply == b"+OK\r\n" and database.space.write_back_timer.when() < now + 2 * WRITE_BACK_DELAY_S
+            assert (
+                reply == b"+OK\r\n"
+                and database.space.store.writes.write_back_timer.when() < now + 2 * WRITE_BACK_DELAY_S
+            )
             while not await database.stored(1):
                 await asyncio.sleep(0.01)
         assert await wait_for_reply(reply) == b"+OK\r\n"
@@ -60,8 +63,8 @@ async def test_write_back_loses_nothing_that_the_store_refuses_for_a_while(monke
         replica.proposals._limits = limits
         while not await database.stored("list"):
             await asyncio.sleep(0.01)
-        await world.until(lambda: not (database.space.dirty or database.space.flushes_in_flight), "all is written")
-        database.space.forget(b"list")
+        await world.until(lambda: database.space.store.writes.is_empty, "all is written")
+        database.space.store.forget(b"list")
         assert await database.query("LRANGE", "list", 0, -1) == [b"%d" % n for n in range(1001)]
 
 
@@ -76,7 +79,7 @@ async def test_a_key_that_a_write_names_and_leaves_alone_stays_in_the_store(comm
     async with asyncio.timeout(30), World(nodes=1, shards=1) as world, PersistedDatabase(world, "through") as database:
         for key in "first", "kept":
             await database.query("RPUSH", key, 1)
-        database.space.forget(b"kept")
+        database.space.store.forget(b"kept")
         await database.query(*command.split())
         assert await database.query("LRANGE", "kept", 0, -1) == [b"1"]
 
@@ -95,7 +98,7 @@ async def test_a_key_that_expired_since_the_last_tick_is_neither_listed_nor_load
 async def test_writes_lost_by_write_back_are_counted():
     async with asyncio.timeout(30), World(nodes=1, shards=1) as world, PersistedDatabase(world, "back") as database:
         await database.query("SET", "kept", 1)
-        await world.until(lambda: not (database.space.dirty or database.space.flushes_in_flight), "it is written")
+        await world.until(lambda: database.space.store.writes.is_empty, "it is written")
         await database.query("MSET", "one", 1, "two", 2)
         database.state.close()
         assert database.space.pool.removals["unwritten"] == 2
@@ -129,7 +132,7 @@ async def test_changing_a_long_list_writes_only_the_changed_rows():
             )
             assert await database.query("LRANGE", "old", 0, 1) == [b"new", b"x" * 100]
             for key in list(database.space.data):
-                database.space.forget(key)
+                database.space.store.forget(key)
 
 
 @pytest.mark.long
@@ -191,9 +194,9 @@ async def test_stored_containers_match_those_in_memory():
             words = rng.choice(changes[rng.choice([*changes])])()
             assert await database.query(*words, db=0) == await database.query(*words), words
             if step % 20 == 0:
-                assert database.space.rows.keys() >= {b"hash", b"set", b"zset"}
+                assert database.space.store.rows.keys() >= {b"hash", b"set", b"zset"}
                 for key in list(database.space.data):
-                    database.space.forget(key)
+                    database.space.store.forget(key)
                 for read in *reads, ("ZRANGE", "zset", 0, -1, "WITHSCORES"):
                     assert await database.query(*read, db=0) == await database.query(*read), (step, read)
                 assert {*await database.query("SMEMBERS", "set", db=0)} == {*await database.query("SMEMBERS", "set")}
@@ -202,15 +205,15 @@ async def test_stored_containers_match_those_in_memory():
 async def test_a_list_stays_usable_after_the_log_rejected_one_of_its_rows():
     async with asyncio.timeout(30), World(nodes=1, shards=1) as world, PersistedDatabase(world, "through") as database:
         await database.query("RPUSH", "list", *range(1000))
-        rows = database.space.rows[b"list"]
+        rows = database.space.store.rows[b"list"]
         latch = Latch()
         key = rows.prefix + (rows.first + 500).to_bytes(8)
         database.state.replica.propose(build_proposal(latch, {key: KvOp(kind=KvOp.DELETE, key=key)}))
         await latch.future
         for length in 1000, 1001:
-            database.space.forget(b"list")
+            database.space.store.forget(b"list")
             assert await database.query("RPUSH", "list", "new") == length
-        database.space.forget(b"list")
+        database.space.store.forget(b"list")
         assert await database.query("LRANGE", "list", -3, -1) == [b"999", b"new", b"new"]
 
 
@@ -240,7 +243,7 @@ async def test_set_replaces_any_earlier_value_and_ttl():
                 await database.query("SET", key, value)
                 for _ in "in memory", "in the store":
                     assert await database.query("GET", key) == value.encode() and await database.query("TTL", key) == -1
-                    database.space.forget(key.encode())
+                    database.space.store.forget(key.encode())
                 await database.query("DEL", key)
         for value in "old", "new", "longer", "", [1, 2]:
             await database.query(*(("SET", "key", value) if isinstance(value, str) else ("RPUSH", "list", *value)))
@@ -274,7 +277,7 @@ async def test_orphaned_rows_are_swept(monkeypatch):
             database.state.next_sweep_s = 0
             database.state.sweep()
             await asyncio.sleep(0.01)
-        database.space.forget(b"kept")
+        database.space.store.forget(b"kept")
         assert await database.query("LLEN", "kept") == 2000 and await database.kv.count(prefix="~redis/") == 2001
 
 
@@ -323,7 +326,7 @@ async def test_an_error_that_reveals_a_write_waits_for_its_commit(command):
     async with asyncio.timeout(30), World(nodes=1, shards=1) as world, PersistedDatabase(world, "through") as database:
         database.engine.router.serve(Context(db=2), [b"RPUSH", b"list", b"1"])
         reply = await wait_for_reply(database.engine.router.serve(Context(db=2), command.split()))
-        assert reply.startswith(b"-WRONGTYPE") and database.space.read_stored(b"list") is not None
+        assert reply.startswith(b"-WRONGTYPE") and database.space.store.read_stored(b"list") is not None
 
 
 async def test_an_external_value_that_starts_like_a_container_is_a_string():
@@ -405,9 +408,9 @@ async def test_the_next_leader_completes_write_back(monkeypatch):
         while await kv.get("users/probe") is None:
             await asyncio.gather(*(client.set("probe", 1) for client in clients))
             await asyncio.sleep(0.1)
-        monkeypatch.setattr("tenfold.node.engines.cache.persistence.keyspace.WRITE_BACK_DELAY_S", 3600)
+        monkeypatch.setattr("tenfold.node.engines.cache.persistence.write_buffer.WRITE_BACK_DELAY_S", 3600)
         await clients[0].mset({f"key {n}": n for n in range(100)})
-        monkeypatch.setattr("tenfold.node.engines.cache.persistence.keyspace.WRITE_BACK_DELAY_S", 0.05)
+        monkeypatch.setattr("tenfold.node.engines.cache.persistence.write_buffer.WRITE_BACK_DELAY_S", 0.05)
         start_transfer(old.shards.replicas[1], {*world.nodes})
         while await kv.count(prefix="users/key") < 100:
             await asyncio.sleep(0.01)
@@ -457,7 +460,7 @@ async def test_a_large_container_is_committed_in_small_proposals(monkeypatch):
         pushing = asyncio.ensure_future(database.query("RPUSH", "copy", "last"))
         assert await database.query("SET", "key", 1) == b"OK" and not copying.done()
         assert await copying == 1 and await pushing == 5001 and max(sizes) <= PROPOSAL_OPS_MAX
-        database.space.forget(b"copy")
+        database.space.store.forget(b"copy")
         assert await database.query("LRANGE", "copy", 0, -1) == [*numbers, b"last"]
 
 

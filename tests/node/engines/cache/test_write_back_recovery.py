@@ -22,7 +22,7 @@ def nodes():
 @pytest.fixture
 async def leader(nodes):
     async with bound_leader(nodes=nodes) as leader:
-        assert leader.space.is_write_back
+        assert leader.space.store.writes.is_write_back
         yield leader
 
 
@@ -42,6 +42,19 @@ async def test_a_change_of_settings_during_a_handover_deletes_no_key(leader):
     assert not list(exported)
 
 
+async def test_a_last_flush_that_is_refused_is_repeated_before_the_next_mode_serves(leader):
+    await leader.query("MSET a 1 b 1")
+    writes = leader.space.store.writes
+    with leader.rejecting_proposals():
+        leader.state.reset_database(BOUND)
+        incrementing = asyncio.create_task(leader.query("INCR a"))
+        await leader.world.until(lambda: writes.dirty, "the flush is to be repeated")
+    writes.flush()
+    assert await incrementing == 2
+    assert (await leader.world.get(b"users/b")).value == b"1"
+    assert leader.space.pool.removals["unwritten"] == 0
+
+
 @pytest.mark.parametrize(("is_handed_over", "lost"), [(False, 2), (True, 0)])
 async def test_a_last_flush_that_fails_is_reported_unless_the_next_leader_has_its_keys(leader, is_handed_over, lost):
     await leader.query("MSET a 1 b 1")
@@ -49,6 +62,7 @@ async def test_a_last_flush_that_fails_is_reported_unless_the_next_leader_has_it
         list(leader.export())
     with leader.rejecting_proposals():
         leader.state.reset_database(BOUND)
+    leader.state.close()
     await leader.flush()
     assert leader.space.pool.removals["unwritten"] == lost
 
@@ -78,7 +92,7 @@ async def test_a_container_that_spans_several_proposals_is_stored_whole(leader, 
 @pytest.mark.parametrize("stored", [b"1", b"newer"], ids=["evicted", "overwritten in the store"])
 async def test_a_key_that_leaves_memory_during_a_handover_is_not_handed_over_as_deleted(leader, stored):
     await leader.query("MSET a 1 b 1")
-    leader.space.flush()
+    leader.space.store.writes.flush()
     exported = leader.export()
     assert next(exported) == (b"a", b"1")
     await leader.flush()
@@ -116,7 +130,7 @@ async def test_a_leader_that_has_not_stepped_down_yet_hands_over_no_key_with_a_l
     put = build_proposal(Latch(), {b"users/key": b"newer"})
     leader.state.replica.propose(put)
     await leader.world.until(lambda: put.index, "the put is in the log")
-    assert leader.space.flushes_in_flight
+    assert leader.space.store.writes.flushes_in_flight
     assert dict(leader.export()) == {b"other": b"kept"}
     assert leader.space.pool.removals["unwritten"] == 1
 

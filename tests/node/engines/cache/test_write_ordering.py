@@ -11,7 +11,6 @@ from tenfold.client.queue import write_key_op
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node.engines.background import commit_locally
 from tenfold.node.engines.cache.memory.values import pack
-from tenfold.node.engines.cache.persistence import handover
 from tenfold.node.engines.cache.persistence.flush import build_proposal
 from tenfold.node.engines.cache.persistence.handover import InheritedWrites
 from tenfold.node.engines.cache.reply import Context
@@ -231,7 +230,7 @@ async def test_a_queued_transaction_whose_call_has_ended_holds_its_key_until_it_
 
 @pytest.mark.parametrize("leader", ["back"], indirect=True)
 async def test_an_inherited_write_does_not_undo_the_write_in_flight(leader, write_100):
-    inherited = InheritedWrites(leader.space, leader.state.replica)
+    inherited = InheritedWrites(leader.space.store, leader.state.replica)
     inherited.add(b"key", None, pack(b"1"), [])
     writing = asyncio.create_task(write_100())
     await asyncio.sleep(0)
@@ -241,21 +240,19 @@ async def test_an_inherited_write_does_not_undo_the_write_in_flight(leader, writ
 
 
 @pytest.mark.parametrize("leader", ["back"], indirect=True)
-async def test_an_inherited_write_is_reported_as_lost_if_the_write_in_flight_takes_too_long(
-    leader, write_100, monkeypatch
-):
-    monkeypatch.setattr(handover, "IN_FLIGHT_WAIT_S", 0.05)
-    inherited = InheritedWrites(leader.space, leader.state.replica)
+async def test_a_slow_write_in_flight_does_not_delay_the_adoption_and_is_not_undone_by_its_flush(leader, write_100):
+    inherited = InheritedWrites(leader.space.store, leader.state.replica)
     for key in (b"key", b"other"):
         inherited.add(key, None, pack(b"1"), [])
     with leader.unable_to_commit():
         writing = asyncio.create_task(write_100())
         await leader.world.until(lambda: leader.space.busy_keys, "the write is in flight")
         await inherited.adopt(leader.state.term - 1)
+        leader.space.store.writes.flush()
+        assert not writing.done()
     await writing
     assert await stored_value(leader) == b"100"
-    assert await leader.query("GET other") == b"1"
-    assert leader.space.pool.removals["unwritten"] == 1
+    assert (await leader.world.get(b"users/other")).value == b"1"
 
 
 @pytest.mark.parametrize("value", [b"newer", None])
