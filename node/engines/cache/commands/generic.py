@@ -418,7 +418,7 @@ def import_key(space: Keyspace, key: bytes, exported: bytes) -> str:
     """Reverse _DUMP. An empty argument deletes the key."""
     if exported:
         expiry_ms, data = msgpack.decode(exported)
-        space.put(key, unpack(data), expiry_ms)
+        space.put_modified(key, unpack(data), expiry_ms)
     else:
         delete.function(space, key)
     return OK

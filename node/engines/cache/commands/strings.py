@@ -100,10 +100,11 @@ def set_value(space: Keyspace, key: bytes, value: bytes, *words: bytes) -> bytes
             space.revoke_lease(key)
         if (b"NX" in options and exists) or (b"XX" in options and not exists):
             return previous  # Without GET, this is the null reply that means that nothing was stored.
-        if b"KEEPTTL" in options:
-            expiry_ms = space.expiry_ms(key)
     is_new = key not in space.data
-    space.put(key, value, expiry_ms)
+    if b"KEEPTTL" in options:
+        space.put_modified(key, value, space.expiry_ms(key))
+    else:
+        space.put(key, value, expiry_ms)
     if b"NX" in options or (is_new and expiry_ms is not None):
         space.report_claim(key, is_conditional=b"NX" in options)
     return previous if b"GET" in options else OK
