@@ -1,5 +1,6 @@
 """A new leader drops the inherited writes of a write-back database that are outdated, and adopts the others."""
 
+from collections import deque
 from contextlib import asynccontextmanager
 from dataclasses import replace
 
@@ -8,6 +9,7 @@ from msgspec import msgpack
 
 from tenfold.client.cache import Settings
 from tenfold.node.engines.cache.memory.values import pack
+from tenfold.proto.gen.kv_pb2 import KvOp
 from tests.client.cache.cache_world import BOUND, CacheWorld
 
 pytestmark = pytest.mark.virtual_time
@@ -61,3 +63,16 @@ async def test_a_put_that_the_change_feed_has_dropped_is_not_undone(monkeypatch)
         await world.put(b"users/key", b"newer")
         await world.put(b"other", b"pushes the put out of the feed")
         assert await adopt_and_read_store(world, state) == b"newer"
+
+
+@pytest.mark.parametrize(("remembered", "other"), [(10, b"inherited"), (1, b"")])
+async def test_the_deletion_of_a_key_that_only_the_old_leader_had_is_not_undone(remembered, other):
+    async with new_leader(b"inherited") as (world, state):
+        state.replica.applier.machines["kv"].missed_deletions = deque(maxlen=remembered)
+        state.import_page(msgpack.encode([0, [(BOUND, key, None, pack(b"inherited")) for key in (b"new", b"other")]]))
+        for name in (b"users/new", b"elsewhere"):
+            await world.call(world.command(name, KvOp(kind=KvOp.DELETE, key=name)))
+        assert await adopt_and_read_store(world, state) == b"inherited"
+        assert (await world.get(b"users/new")).value == b""
+        assert (await world.get(b"users/other")).value == other
+        assert state.space(BOUND).pool.removals["unwritten"] == (0 if other else 2)

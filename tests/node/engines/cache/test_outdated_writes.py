@@ -113,7 +113,7 @@ async def test_a_reset_deletes_nothing_before_a_large_list_is_stored(leader):
 
 @pytest.mark.parametrize("mode", ["back", "through"])
 @pytest.mark.parametrize("large", [False, True])
-@pytest.mark.parametrize("values", [[b"newer"], [b"brief", None]], ids=["put", "put and delete"])
+@pytest.mark.parametrize("values", [[b"newer"], [b"brief", None], [None]], ids=["put", "put and delete", "delete"])
 async def test_a_write_that_has_not_waited_for_its_busy_key_is_discarded(leader, large, values):
     space = leader.space
     for value in values:
