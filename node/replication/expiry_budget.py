@@ -8,6 +8,9 @@ A pulse is small unless its shard is behind. The replicas of a node that are beh
 Followers count too, because they do the same work. The budget starts low and grows up to one full pulse, unless
 applying the pulses takes too much of the node's time. A shard may also expire as much as was written to it since its
 last pulse, so that writers cannot outrun expiry.
+
+What a pulse leaves behind counts as absent (see state_machine/horizon.py). While a node of an earlier release would
+disagree about that, it stays readable, and every pulse is full so that this lasts as briefly as possible.
 """
 
 from __future__ import annotations
@@ -18,6 +21,8 @@ from tenfold.cluster.limits import Limits
 
 FEATURE_SIZED_PULSES = "sized pulses"
 """Feature flag: the node applies the field `pulse_keys_max` of a log entry."""
+FEATURE_EXPIRY_HORIZON = "expiry horizon"
+"""Feature flag: the node also applies the field `expires_all`."""
 SMALL_PULSE_KEYS = 64
 PULSE_KEYS_MIN = 16
 """A smaller pulse would cost more than the keys that it expires."""
@@ -61,9 +66,14 @@ class ExpiryBudget:
         self._sampled_at = now
         self._work_s = 0.0
 
+    @property
+    def may_expire_all(self) -> bool:
+        """Whether a pulse may expire more than it deletes."""
+        return self._all_support(FEATURE_EXPIRY_HORIZON)
+
     def size_pulse(self, *, is_behind: bool, written_keys: int) -> int:
         """Return the size of a shard's next pulse."""
-        if not self._all_support(FEATURE_SIZED_PULSES):
+        if not self.may_expire_all:
             return FULL_PULSE
         size = SMALL_PULSE_KEYS
         if is_behind:

@@ -14,6 +14,7 @@ from collections.abc import Iterator, Mapping
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.ports import Clock, ReadView
 from tenfold.node.engines.database.machine import SqlMachine
+from tenfold.node.engines.kv.machine import KvMachine
 from tenfold.node.faults.node_faults import NodeFaults
 from tenfold.node.faults.tracer import GATE_LAG_MAX_S
 from tenfold.node.placement.local_shards import LocalShards
@@ -98,8 +99,11 @@ class PastState:
             return None
         # Use a new state machine, because the one in the replica has cached parts of the current state.
         machine = self._services[service].machine()
+        past_view = PastView(view, old_values)
+        if isinstance(machine, KvMachine):
+            machine.load(past_view)
         try:
-            answer = machine.query(query, PastView(view, old_values), replica.state.time_ms)
+            answer = machine.query(query, past_view, replica.state.time_ms)
         finally:
             if isinstance(machine, SqlMachine):
                 machine.reset()  # closes its connection

@@ -170,12 +170,15 @@ class EntryPayload(_message.Message):
     REQUESTS_FIELD_NUMBER: _builtins.int
     EFFECTS_FIELD_NUMBER: _builtins.int
     PULSE_KEYS_MAX_FIELD_NUMBER: _builtins.int
+    EXPIRES_ALL_FIELD_NUMBER: _builtins.int
     time_ms: _builtins.int
     """shard time, stamped by the leader that proposed it"""
     wall_ms: _builtins.int
     """wall-clock time, only for dates that users see"""
     pulse_keys_max: _builtins.int
     """lowers the limit of this name for one pulse; 0 keeps it"""
+    expires_all: _builtins.bool
+    """in a pulse: what is due counts as absent even if this pulse cannot delete it"""
     @_builtins.property
     def requests(self) -> _containers.RepeatedCompositeFieldContainer[Global___Request]:
         """empty in a pulse"""
@@ -192,10 +195,11 @@ class EntryPayload(_message.Message):
         requests: _abc.Iterable[Global___Request] | None = ...,
         effects: _abc.Iterable[Global___Effect] | None = ...,
         pulse_keys_max: _builtins.int = ...,
+        expires_all: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["effects", b"effects", "pulse_keys_max", b"pulse_keys_max", "requests", b"requests", "time_ms", b"time_ms", "wall_ms", b"wall_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["effects", b"effects", "expires_all", b"expires_all", "pulse_keys_max", b"pulse_keys_max", "requests", b"requests", "time_ms", b"time_ms", "wall_ms", b"wall_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

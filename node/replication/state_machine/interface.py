@@ -49,6 +49,8 @@ class Stamp:
     """The state machine appends a (key, encoded event) pair per change, for the feed that watches read."""
     pulse_keys_max: int = 0
     """The size that the leader has given this pulse (see expiry_budget.py), or 0."""
+    expires_all: bool = False
+    """This pulse also expires what it has no room to delete (see horizon.py)."""
 
     def limit_pulse(self, keys_max: int) -> int:
         """Return how many keys this pulse may expire in a state machine whose own limit is `keys_max`."""
@@ -82,7 +84,7 @@ class StateMachine(Protocol):
         """Return the earliest shard time at which a pulse would expire something, or None if nothing expires."""
 
     def pulse(self, stamp: Stamp, view: View) -> None:
-        """Expire a limited number of the keys that are due at `stamp`. The rest stay due."""
+        """Expire what is due at `stamp`, and delete a limited part of it. The rest stays due (see horizon.py)."""
 
     def wipe(self, command: ShardWipe, stamp: Stamp, view: View) -> bool:
         """Delete a batch of the users' data for a reset of the cluster, and return whether none is left.

@@ -79,7 +79,7 @@ async def test_a_slow_node_keeps_most_of_its_time_for_other_work(monkeypatch):
 
 
 async def test_pulses_have_no_size_while_a_node_would_ignore_it(monkeypatch):
-    monkeypatch.setattr("tenfold.node.app.FEATURE_SIZED_PULSES", "another feature")
+    monkeypatch.setattr("tenfold.node.app.FEATURE_EXPIRY_HORIZON", "another feature")
     async with ClusterWorld(limits=LIMITS) as world, world.client() as client:
         assert await expire_keys(world, client, 2 * FULL) == [FULL, FULL]
 

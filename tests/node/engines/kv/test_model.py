@@ -6,7 +6,8 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from tenfold.cluster.errors import Code
-from tenfold.node.engines.kv.machine import decode
+from tenfold.node.engines.kv.machine import decode, scan_records
+from tenfold.node.replication.state_machine.horizon import read_horizon
 from tenfold.proto.gen.kv_pb2 import KvCommand, KvCompare, KvOp, KvResult, KvTransaction
 from tests.node.replication.state_machine.shard_world import KvModel, ShardWorld, drawn_limits, results_of
 
@@ -130,6 +131,11 @@ class KvAgainstModel(RuleBasedStateMachine):
         self.model.expire(self.world.time_ms)
 
     @rule()
+    def expire_and_leave_a_backlog(self):
+        self.world.pulse(keys_max=1, expires_all=True)
+        self.model.expire(self.world.time_ms)
+
+    @rule()
     def restart(self):
         self.world.restart()
 
@@ -163,7 +169,7 @@ class KvAgainstModel(RuleBasedStateMachine):
             uses_cached_counts = options["count_only"] and not (options["limit"] or options["reverse"])
             assert uses_cached_counts or page.count <= min(keys_max, options["limit"] or keys_max)
             assert len(page.items) <= 1 or page.ByteSize() <= limits.scan_bytes_max + 100
-            assert page.count > 0 or not page.more
+            assert page.count > 0 or not page.more or read_horizon(self.world.views["kv"])
             yield page
             if not page.more:
                 return
@@ -173,8 +179,7 @@ class KvAgainstModel(RuleBasedStateMachine):
     def matches_model(self):
         if not hasattr(self, "world"):
             return
-        pairs = self.world.views["kv"].scan(b"d", b"e")
-        stored = {key[1:]: decode(record) for key, record in pairs}
+        stored = {key: decode(record) for key, record in scan_records(self.world.views["kv"])}
         assert stored == {key: (version, ms, value) for key, (value, version, ms) in self.model.rows.items()}
         for key in (b"a", b"\xff"):
             value, version, expires_ms = self.model.rows.get(key, (b"", 0, 0))

@@ -124,8 +124,8 @@ class ShardWorld:
             assert self.follower.applier.time_ms == self.applier.time_ms
         return outcomes or []
 
-    def entry(self, *requests, kind=EntryKind.NORMAL, pulse_keys_max=0):
-        payload = EntryPayload(time_ms=self.time_ms, wall_ms=7, requests=requests, pulse_keys_max=pulse_keys_max)
+    def entry(self, *requests, kind=EntryKind.NORMAL, **pulse_fields):
+        payload = EntryPayload(time_ms=self.time_ms, wall_ms=7, requests=requests, **pulse_fields)
         return self.apply(Entry(self.index + 1, 1, kind, payload.SerializeToString()))
 
     def open(self):
@@ -161,8 +161,8 @@ class ShardWorld:
     def put(self, key, value=b""):
         return self.batch(put(key, value))[0].version
 
-    def pulse(self, keys_max=0):
-        self.entry(kind=EntryKind.PULSE, pulse_keys_max=keys_max)
+    def pulse(self, keys_max=0, *, expires_all=False):
+        self.entry(kind=EntryKind.PULSE, pulse_keys_max=keys_max, expires_all=expires_all)
 
     def get(self, key):
         return self.applier.query("kv", KvQuery(get=KvGet(keys=[key]))).items[0]
