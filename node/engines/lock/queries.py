@@ -3,7 +3,7 @@
 They return one lock, a page of locks, the status of an attempt to acquire a lock, or the edges of the wait-for graph.
 
 A lease ID and an attempt number are enough to release a lock, so only the edges of the wait-for graph reveal them.
-Expired claims stay visible until a pulse removes them. Remaining times count from the shard time of the last applied
+Claims stay visible until a pulse has expired them. Remaining times count from the shard time of the last applied
 entry. Every answer is limited in size.
 
 A "claim" is a holder or a waiter. A lock's "delay" is the time for which it stays unavailable after its holder's lease
@@ -17,6 +17,7 @@ from itertools import islice, takewhile
 from operator import indexOf
 
 from tenfold.cluster.limits import Limits
+from tenfold.node.engines.lock.backlog import without_expired
 from tenfold.node.engines.lock.records import Claim, Lock
 from tenfold.node.engines.lock.table import LockTable
 from tenfold.node.engines.lock.wait_graph import WaitGraph, waiters_of
@@ -24,6 +25,8 @@ from tenfold.proto.gen.lock_pb2 import EXCLUSIVE, LockAnswer, LockCheck, LockLis
 
 _CLAIM_OVERHEAD_BYTES = 100
 """An upper limit on the size of a holder's or a waiter's numbers and protobuf tags in an answer."""
+_SKIPPED_LOCKS_MAX = 4000
+"""A page of a list ends after this many free locks, such as those whose holders have expired."""
 
 
 class _AnswerBudget:
@@ -46,13 +49,17 @@ def run_query(query: LockQuery, table: LockTable, now_ms: int) -> LockAnswer:
     """Answer a query that the lock service has already validated. `now_ms` is the shard time."""
     kind = query.WhichOneof("query")
     if kind == "get":
-        lock = table.locks.get(query.get) or Lock(query.get)
+        lock = _find_lock(query.get, table)
         return LockAnswer(locks=[_describe_lock(lock, _AnswerBudget(table.limits), now_ms)])
     if kind == "check":
         return LockAnswer(attempt=_describe_attempt(query.check, table, now_ms))
     if kind == "edges":
         return _list_edges(query.edges.owners, table, now_ms)  # despite its name, `owners` holds actors
     return _list_locks(query.list, table, now_ms)
+
+
+def _find_lock(name: str, table: LockTable) -> Lock:
+    return without_expired(table.locks.get(name) or Lock(name), table.horizon_ms)
 
 
 def describe_claim(claim: Claim) -> LockResult:
@@ -73,31 +80,36 @@ def describe_unavailable(lock: Lock, now_ms: int) -> LockResult:
 
 def _describe_attempt(request: LockCheck, table: LockTable, now_ms: int) -> LockResult:
     """Return the status of one acquire attempt: holding, waiting, or else who has the lock."""
-    lock = table.locks.get(request.name) or Lock(request.name)
+    lock = _find_lock(request.name, table)
     key = (request.lease, request.attempt)
     claim = lock.holders.get(key) or lock.waiters.get(key)
     return describe_claim(claim) if claim is not None else describe_unavailable(lock, now_ms)
 
 
 def _list_locks(request: LockList, table: LockTable, now_ms: int) -> LockAnswer:
-    """Return one page of the locks that are in use, sorted by name. A page has at least one lock if any matches.
+    """Return one page of the locks that are in use, sorted by name.
 
-    If more locks match, `more` is set and `next` is the `start` of the next page.
+    If more locks may match, `more` is set and `next` is the `start` of the next page. The page has at least one lock,
+    unless it has skipped many free ones.
     """
     budget = _AnswerBudget(table.limits)
     page_size = min(request.limit or table.limits.lock_list_max, table.limits.lock_list_max)
     names = table.sorted_names.irange(max(request.start, request.prefix))
     page = LockAnswer(time_ms=now_ms)
+    skips_left = _SKIPPED_LOCKS_MAX
     for name in takewhile(lambda name: name.startswith(request.prefix), names):
-        if table.locks[name].is_free():
+        lock = _find_lock(name, table)
+        is_free = lock.is_free()
+        if is_free and skips_left:
+            skips_left -= 1
             continue
         is_page_full = len(page.locks) == page_size or (budget.bytes_left < 0 and len(page.locks) > 0)
-        if is_page_full:
+        if is_page_full or is_free:
             page.more = True
             page.next = name
             break
         budget.bytes_left -= len(name)
-        page.locks.append(_describe_lock(table.locks[name], budget, now_ms))
+        page.locks.append(_describe_lock(lock, budget, now_ms))
     return page
 
 

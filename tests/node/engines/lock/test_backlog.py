@@ -1,0 +1,107 @@
+"""A lock whose holder has expired is free, also while many other leases wait for their removal."""
+
+from random import Random
+
+import pytest
+
+from tenfold.cluster.errors import Code
+from tenfold.cluster.limits import DEFAULT
+from tenfold.node.engines.lock import queries
+from tenfold.node.replication.state_machine.horizon import HORIZON_KEY
+from tenfold.proto.gen.lock_pb2 import EXCLUSIVE, SEMAPHORE, SHARED, LockEvent, LockList, LockQuery, LockRelease
+from tests.node.engines.lock.test_machine import acquire, acquire_request, release
+from tests.node.replication.state_machine.shard_world import ShardWorld
+
+HOLDER, OTHER = 100, 101
+
+
+def shard_with_backlog(*, has_waiter=False, expires_all=True, **holder_fields):
+    """Return a shard in which the holder of the lock `z` has expired behind eight others."""
+    shard = ShardWorld(DEFAULT)
+    for lease in range(1, 9):
+        acquire(shard, lease, f"old{lease}")
+    acquire(shard, HOLDER, "z", **holder_fields)
+    if has_waiter:
+        acquire(shard, OTHER, "z", ttl_ms=9000, mode=SHARED)
+    shard.time_ms += 1000
+    shard.pulse(keys_max=1, expires_all=expires_all)
+    assert HOLDER in shard.applier.machines["lock"].leases
+    return shard
+
+
+def test_an_acquire_gets_the_lock_at_once_and_the_entry_has_one_event_for_it():
+    shard = shard_with_backlog()
+    shard.restart()
+    assert acquire(shard, OTHER, "z", wait_ms=0).granted
+    events = [(event.kind, event.holder.owner) for event in shard.lock_events()]
+    assert events == [(LockEvent.LOST, ""), (LockEvent.CHANGED, f"w{OTHER}")]
+
+
+def test_the_next_pulse_serves_a_waiter():
+    shard = shard_with_backlog(has_waiter=True)
+    shard.pulse(keys_max=1, expires_all=True)
+    assert (LockEvent.GRANTED, OTHER) in [(event.kind, event.lease) for event in shard.lock_events()]
+
+
+def test_a_waiter_and_a_newcomer_that_one_entry_serves_get_different_tokens():
+    shard = shard_with_backlog(has_waiter=True)
+    token = acquire(shard, 7777, "z", mode=SHARED).token
+    assert [event.token for event in shard.lock_events() if event.kind == LockEvent.GRANTED] == [token - 1]
+
+
+def test_queries_show_no_holder(monkeypatch):
+    monkeypatch.setattr(queries, "_SKIPPED_LOCKS_MAX", 5)
+    shard = shard_with_backlog()
+    assert shard.applier.query("lock", LockQuery(get="z")).locks[0].holders_count == 0
+    first = shard.applier.query("lock", LockQuery(list=LockList()))
+    second = shard.applier.query("lock", LockQuery(list=LockList(start=first.next)))
+    assert [(len(page.locks), page.more) for page in (first, second)] == [(0, True), (0, False)]
+    assert not release(shard, HOLDER, "z").released
+
+
+def test_the_lock_delay_still_applies():
+    shard = shard_with_backlog(delay_ms=500)
+    assert acquire(shard, OTHER, "z", wait_ms=0).delay_remaining_ms == 500
+    shard.time_ms += 500
+    shard.pulse(keys_max=1, expires_all=True)
+    assert acquire(shard, OTHER, "z", wait_ms=0).granted
+
+
+def test_a_refused_command_has_still_removed_the_expired_holder():
+    shard = shard_with_backlog(has_waiter=True)
+    assert shard.lock(acquire=acquire_request(7777, "z", mode=SEMAPHORE, capacity=2)).code == Code.LOCK_MODE_DIFFERS
+    assert LockEvent.GRANTED in [event.kind for event in shard.lock_events()]
+
+
+def test_the_pulse_of_an_earlier_release_expires_only_what_it_removes():
+    assert not acquire(shard_with_backlog(expires_all=False), OTHER, "z", wait_ms=0).granted
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(4))
+def test_replicas_agree_whenever_one_of_them_restarts(seed):
+    """`ShardWorld` compares them, and checks the table's invariants, after each entry."""
+    random = Random(seed)
+    shard = ShardWorld(DEFAULT)
+    steps_with_backlog = 0
+    for _ in range(400):
+        lease, name, attempt = random.randrange(1, 30), random.choice("abcdefgh"), random.randrange(1, 3)
+        times = {field: random.choice([1, 50, 400]) for field in ("ttl_ms", "wait_ms")}
+        step = random.random()
+        if step < 0.6:
+            mode, delay_ms = random.choice([EXCLUSIVE, SHARED]), random.choice([0, 0, 30])
+            shard.lock(acquire=acquire_request(lease, name, attempt=attempt, mode=mode, delay_ms=delay_ms, **times))
+        elif step < 0.7:
+            shard.lock(release=LockRelease(name=name, lease=lease, attempt=attempt))
+        elif step < 0.75:
+            shard.follower.restart()
+        else:
+            shard.time_ms += random.choice([0, 40])
+            shard.pulse(keys_max=1, expires_all=True)
+        steps_with_backlog += HORIZON_KEY in shard.views["lock"].pairs
+    assert steps_with_backlog > 100
+    shard.time_ms += 1000
+    while shard.applier.due_ms() is not None:
+        shard.time_ms += 30
+        shard.pulse(expires_all=True)
+    assert not shard.views["lock"].pairs
