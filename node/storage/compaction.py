@@ -9,11 +9,17 @@ A compaction rewrites all data. It therefore waits until the garbage is a large 
 
 from __future__ import annotations
 
+import asyncio
 import shutil
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 import rocksdict
+import structlog
+
+from tenfold.node.storage.scanner import KEY_SPACE_END
+
+log = structlog.get_logger("state")
 
 MIB = 1024 * 1024
 TOMBSTONE_BYTES = 64
@@ -34,7 +40,11 @@ BUSY_GARBAGE_SHARE_MIN = 1.0
 SLICE_BYTES = 64 * MIB
 """About how much one step of a compaction rewrites. A node that stops waits for the current step."""
 FREE_BYTES_MIN = 512 * MIB
-"""A compaction needs free space for its output, and a full disk would stop the node."""
+"""This much free space suffices for any step. A compaction needs room for its output, or the node would stop."""
+OUTPUT_SPACE_FACTOR = 3
+"""With less, the whole output must fit this many times, because the nodes of one host compact at the same time."""
+ROW_OVERHEAD_BYTES = 16
+MEASURED_BYTES_PER_TURN = 256 * 1024
 
 
 class CompactionPolicy:
@@ -87,12 +97,65 @@ def estimate_stored_garbage(engine: rocksdict.Rdict) -> int:
     return tombstones * (TOMBSTONE_BYTES + table_bytes(engine) // max(1, values))
 
 
-def has_space_to_compact(directory: Path) -> bool:
-    """Return whether the directory's disk has FREE_BYTES_MIN free. The result is False if that is unknown."""
+def free_bytes(directory: Path) -> int:
+    """Return the free space on the directory's disk, or 0 if that is unknown."""
     try:
-        return shutil.disk_usage(directory).free >= FREE_BYTES_MIN
+        return shutil.disk_usage(directory).free
     except OSError:
+        return 0
+
+
+class SpaceCheck:
+    """Decides whether a nearly full disk has room for a compaction of the whole engine. `scan` reads its live rows.
+
+    The estimate of the garbage is too rough for that, so this adds up the rows that the compaction would write.
+    """
+
+    def __init__(self, engine: rocksdict.Rdict, scan: Callable[[bytes, bytes], Iterator[tuple[bytes, bytes]]]) -> None:
+        self._engine = engine
+        self._scan = scan
+        self._refused: tuple[int, int] | None = None  # The free space and the garbage at the last refusal.
+
+    async def has_room(self, free: int, garbage_bytes: int) -> bool:
+        """Return whether `free` bytes suffice. After a refusal, this reads again only if the answer may differ."""
+        if self._refused is not None:
+            refused_free, refused_garbage = self._refused
+            if free < refused_free * 1.1 + MIB and garbage_bytes < refused_garbage + QUIET_GROWTH_BYTES:
+                return False
+        output_bytes_max = free // OUTPUT_SPACE_FACTOR - self._unflushed_bytes()
+        tables_fit = table_bytes(self._engine) <= output_bytes_max
+        if tables_fit or await self._live_rows_fit(output_bytes_max - self._tombstone_file_bytes()):
+            self._refused = None
+            return True
+        if self._refused is None:
+            log.warning("too little free space to reclaim that of deleted data", free_bytes=free)
+        self._refused = (free, garbage_bytes)
         return False
+
+    def _unflushed_bytes(self) -> int:
+        return int(self._engine.property_int_value("rocksdb.cur-size-all-mem-tables") or 0)
+
+    def _tombstone_file_bytes(self) -> int:
+        """Return the size of the files that hold mostly tombstones, which are rewritten until the last level."""
+        files = self._engine.live_files()
+        return sum(int(file["size"]) for file in files if int(file["num_deletions"]) > 0.9 * int(file["num_entries"]))
+
+    async def _live_rows_fit(self, bytes_max: int) -> bool:
+        start: bytes | None = b""
+        while start is not None and bytes_max >= 0:
+            piece_bytes, start = self._measure_piece(start)
+            bytes_max -= piece_bytes
+            await asyncio.sleep(0)
+        return bytes_max >= 0
+
+    def _measure_piece(self, start: bytes) -> tuple[int, bytes | None]:
+        """Return the size of some rows from `start` on, and where the next ones start, or None after the last."""
+        piece_bytes = 0
+        for key, value in self._scan(start, KEY_SPACE_END):
+            piece_bytes += len(key) + len(value) + ROW_OVERHEAD_BYTES
+            if piece_bytes >= MEASURED_BYTES_PER_TURN:
+                return piece_bytes, key + b"\0"
+        return piece_bytes, None
 
 
 def slice_boundaries(engine: rocksdict.Rdict) -> list[bytes | None]:

@@ -240,18 +240,24 @@ class RocksState:
     async def reclaim_space(self) -> None:
         """Wait until deletes have left enough garbage, and then compact the engine. Raises StorageFailed."""
         policy = self._compaction_policy
+        space_check = compaction.SpaceCheck(self._engine, self.scan)
         now = asyncio.get_running_loop().time
         while True:
             await wait_until_due(COMPACTION_CHECK_S)
             self._check_usable()
             self._scanner.release_cursor()  # It would keep files that RocksDB has replaced.
             bytes_before = compaction.table_bytes(self._engine)
-            if policy.has_enough_garbage(now(), bytes_before) and compaction.has_space_to_compact(self._path):
-                break
+            if policy.has_enough_garbage(now(), bytes_before):
+                free_bytes = compaction.free_bytes(self._path)
+                has_ample_space = free_bytes >= compaction.FREE_BYTES_MIN
+                if has_ample_space or await space_check.has_room(free_bytes, policy.garbage_bytes):
+                    break
         policy.note_compaction()
         await self.flush()
         try:
-            for start, end in pairwise(compaction.slice_boundaries(self._engine)):
+            # A slice may also rewrite deleted rows beyond its ends, for which a nearly full disk has no room.
+            boundaries = compaction.slice_boundaries(self._engine) if has_ample_space else [None, None]
+            for start, end in pairwise(boundaries):
                 await self._compaction_thread.run(compaction.compact, self._engine, start, end)
         except Exception as error:
             raise self._record_failure("compact", error) from error

@@ -241,7 +241,7 @@ async def _start_and_place(
     from tenfold.cluster.local.startup import stopping_on_overload
 
     is_new = not cluster.layout.exists()
-    with _failing_on_timeout(foreground is not None):
+    with _failing_on_timeout(cluster, foreground is not None):
         async with stopping_on_overload(cluster, cluster.launcher):
             started = await _start_nodes(cluster)
             if foreground is not None:  # Only now, so that a refused option leaves a running cluster alone.
@@ -351,8 +351,8 @@ async def _wait_for_leaders(cluster: LocalCluster, timeout_s: float) -> dict[int
 
 
 @contextmanager
-def _failing_on_timeout(foreground: bool) -> Iterator[None]:
-    """Fail the command on a timeout, and say whether the nodes are still running."""
+def _failing_on_timeout(cluster: LocalCluster, foreground: bool) -> Iterator[None]:
+    """Fail the command on a timeout, and say which nodes are still running."""
     try:
         yield
     except TenfoldError as error:
@@ -360,7 +360,16 @@ def _failing_on_timeout(foreground: bool) -> Iterator[None]:
             raise
         if foreground:
             fail(Exit.FAILED, f"{error.message}; the nodes were stopped")
-        fail(Exit.FAILED, f"{error.message}; the nodes are still running; stop them with `tenfold down`")
+        fail(Exit.FAILED, f"{error.message}; {_describe_running(cluster)}")
+
+
+def _describe_running(cluster: LocalCluster) -> str:
+    running = list(cluster.launcher.processes(cluster.nodes)) if cluster.layout.exists() else []
+    if not running:
+        return "no node is running; `tenfold logs` shows why they exited, unless the disk is full"
+    if len(running) == len(cluster.nodes):
+        return "the nodes are still running; stop them with `tenfold down`"
+    return f"still running: {', '.join(running)}; stop the cluster with `tenfold down`"
 
 
 @command(app)

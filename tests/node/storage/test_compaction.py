@@ -127,6 +127,28 @@ async def test_the_space_of_deleted_values_comes_back(tmp_path, monkeypatch, res
         state.close()
 
 
+@pytest.mark.long
+async def test_a_nearly_full_disk_is_compacted_once_the_live_rows_fit(state, tmp_path, monkeypatch):
+    monkeypatch.setattr(compaction, "QUIET_S", 0.0)
+    monkeypatch.setattr(rocks_state, "COMPACTION_CHECK_S", 0.01)
+    free_bytes = Mock(return_value=8 * MIB)
+    monkeypatch.setattr(compaction, "free_bytes", free_bytes)
+    scan = Mock(wraps=state.scan)
+    monkeypatch.setattr(state, "scan", scan)
+    state.write({key(number): random.Random(number).randbytes(MIB) for number in range(12)})
+    await state.flush()
+    state.write(dict.fromkeys(map(key, range(6))))
+    reclaiming = asyncio.create_task(state.reclaim_space())
+    async with asyncio.timeout(60):
+        while free_bytes.call_count < 5:
+            assert not reclaiming.done(), "the output would not fit"
+            await asyncio.sleep(0.01)
+        assert scan.call_count <= 3, "one row in each piece, until they exceed the limit, and only once"
+        state.write(dict.fromkeys(map(key, range(6, 11))))
+        await reclaiming
+    assert directory_mib(tmp_path / "state") < 2
+
+
 @pytest.mark.parametrize(
     ("garbage_mib", "engine_mib", "while_deleting", "afterwards"),
     [(1, 1, False, False), (50, 1000, False, False), (50, 100, False, True), (200, 150, True, True)],
