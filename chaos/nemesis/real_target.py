@@ -24,6 +24,7 @@ from tenfold.cluster.local.health import CatchUpGoal, describe_quarantined, vote
 from tenfold.cluster.local.launcher import Condition
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.local.lock import directory_lock
+from tenfold.cluster.local.node_log import LOG_NAME, existing_logs
 from tenfold.cluster.local.power import cut_power
 from tenfold.cluster.remote.node_control import NO_CONTROL_MESSAGE
 from tenfold.cluster.security.token import ADDRESS_VARIABLE
@@ -119,7 +120,8 @@ class RealTarget:
             for node in nodes:
                 wiped = layout.node_directory(node).rename(trash / node)
                 layout.node_directory(node).mkdir()
-                (wiped / layout.log_path(node).name).rename(layout.log_path(node))
+                for log in existing_logs(wiped / LOG_NAME):
+                    log.rename(layout.node_directory(node) / log.name)
         await asyncio.to_thread(shutil.rmtree, trash, ignore_errors=True)
 
     async def corrupt(self, node: str, rng: Random) -> str:

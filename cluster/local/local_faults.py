@@ -11,6 +11,7 @@ from tenfold.cluster.faults.handles import ActiveFault, Handle, Injection
 from tenfold.cluster.faults.hits import Hit, read_logged_hits
 from tenfold.cluster.handle import ProcessFaults
 from tenfold.cluster.local.launcher import Condition, Launcher, check_node_names
+from tenfold.cluster.local.node_log import existing_logs
 
 
 def _nodes_in(launcher: Launcher, condition: Condition) -> list[str]:
@@ -70,7 +71,8 @@ class LocalFaults(ProcessFaults):
         They are read from the nodes' logs, so they include those of nodes that were killed since.
         """
         logs = [self._launcher.layout.log_path(node) for node in self._launcher.cluster_file.names]
-        hits_by_node = await asyncio.to_thread(lambda: [read_logged_hits(log) for log in logs])
+        files = [file for log in logs for file in existing_logs(log)]
+        hits_by_node = await asyncio.to_thread(lambda: [read_logged_hits(log) for log in files])
         hits = [hit for node_hits in hits_by_node for hit in node_hits if id in (None, hit.rule)]
         return sorted(hits, key=lambda hit: hit.time)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
@@ -22,6 +21,7 @@ from tenfold.cluster.local.aws_fallback import empty_fallback
 from tenfold.cluster.local.janitor import CleanupAction, janitor
 from tenfold.cluster.local.launcher import KILL_GRACE_S, Launcher, poll_until
 from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.local.node_log import copy_log
 from tenfold.cluster.local.power import prepare_for_power_cuts
 from tenfold.cluster.local.process import descendants, is_alive
 
@@ -80,8 +80,7 @@ async def _kill_nodes(cluster: LocalCluster) -> None:
 def _copy_node_logs(cluster: LocalCluster, logs: Path) -> None:
     logs.mkdir(parents=True, exist_ok=True)
     for node in cluster.nodes:
-        with suppress(FileNotFoundError):
-            shutil.copyfile(cluster.layout.log_path(node), logs / f"{node}.log")
+        copy_log(cluster.layout.log_path(node), logs / f"{node}.log")
 
 
 @asynccontextmanager

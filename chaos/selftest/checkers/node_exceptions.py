@@ -133,7 +133,12 @@ def check_exceptions(history: History, service_of: Callable[[str], str]) -> tupl
                 witnesses.setdefault((raised.type, raised.location), witness)
     violations = list(witnesses.values())
     nodes = sum((event.f, event.type) == (LOG_READ, "ok") for event in events)
-    return [assess_logs(nodes, violations, list(undecided.values()))], violations
+    gaps = [
+        f"{event.node} logged so much that some lines were rotated away before they were read"
+        for event in events
+        if (event.f, event.type) == (LOG_READ, "info") and event.node
+    ]
+    return [assess_logs(nodes, violations, [*undecided.values(), *gaps])], violations
 
 
 def assess_logs(nodes: int, violations: Sequence[Witness], undecided: Sequence[str] = ()) -> Assessment:

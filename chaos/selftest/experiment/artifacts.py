@@ -34,6 +34,7 @@ from tenfold.chaos.selftest.workloads.requirements import load_model
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.layout import Layout
+from tenfold.cluster.local.node_log import copy_log
 from tenfold.cluster.topology import Topology
 
 HISTORY = "history.jsonl"
@@ -80,8 +81,7 @@ def keep_logs(cluster_directory: Path, into: Path) -> None:
 def keep_log(layout: Layout, node: str, into: Path) -> None:
     """Copy the log of one node, and the logs of its child processes such as Postgres, to the directory `into`."""
     into.mkdir(exist_ok=True)
-    if layout.log_path(node).exists():
-        shutil.copyfile(layout.log_path(node), into / f"{node}.log")
+    copy_log(layout.log_path(node), into / f"{node}.log")
     for log in layout.node_directory(node).glob("*/*.log"):
         if log.stem == log.parent.name:  # a text log is named after its folder; other `.log` files are binary
             shutil.copyfile(log, into / f"{node}-{log.name}")

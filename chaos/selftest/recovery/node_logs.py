@@ -5,13 +5,11 @@ The logs stay open, because a fault may delete a node's directory. `checkers/nod
 
 from __future__ import annotations
 
-import os
 import re
 import time
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import datetime
-from typing import BinaryIO
 
 import msgspec
 
@@ -20,6 +18,7 @@ from tenfold.chaos.selftest.checkers.node_exceptions import EXCEPTION, LOG_READ,
 from tenfold.chaos.selftest.history import CLUSTER, Recorder
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.local.node_log import LogReader
 from tenfold.cluster.telemetry.events import NODE_CRASHED
 
 FATAL_SIGNAL = b"Fatal Python error: "
@@ -80,34 +79,39 @@ class NodeLogs:
     def __init__(self, cluster: ClusterHandle, recorder: Recorder) -> None:
         self._cluster = cluster
         self._recorder = recorder
-        self._files: dict[str, list[BinaryIO]] = {}
+        self._readers: dict[str, list[LogReader]] = {}
+        self._logged: dict[LogReader, bytes] = {}
 
     def __enter__(self) -> None:
-        self._open_new_logs()
-        for (file,) in self._files.values():
-            file.seek(0, os.SEEK_END)
-        self._recorder.fault_listeners.append(self._open_new_logs)
+        self._read_logs()
+        self._logged = dict.fromkeys(self._logged, b"")
+        self._recorder.fault_listeners.append(self._read_logs)
 
     def __exit__(self, *_: object) -> None:
-        self._recorder.fault_listeners.remove(self._open_new_logs)
-        self._open_new_logs()
-        if not self._files:
+        self._recorder.fault_listeners.remove(self._read_logs)
+        self._read_logs()
+        if not self._readers:
             self._recorder.record(CLUSTER, "info", LOG_READ)
-        for node, files in self._files.items():
-            for file in files:
-                with file:
-                    self._record(node, file.read())
-            self._recorder.record(CLUSTER, "ok", LOG_READ, node=node)
+        for node, readers in self._readers.items():
+            for reader in readers:
+                reader.close()
+                self._record(node, self._logged[reader])
+            is_complete = not any(reader.has_gap for reader in readers)
+            self._recorder.record(CLUSTER, "ok" if is_complete else "info", LOG_READ, node=node)
 
-    def _open_new_logs(self, _fault: object = None) -> None:
+    def _read_logs(self, _fault: object = None) -> None:
+        """Open new logs, and read all of them before further rotations drop their lines."""
         if not isinstance(self._cluster, LocalCluster):
             return
         for node in self._cluster.nodes:
-            path = self._cluster.layout.log_path(node)
             with suppress(FileNotFoundError):
-                files = self._files.get(node, [])
-                if not any(os.path.samestat(os.fstat(file.fileno()), path.stat()) for file in files):
-                    self._files[node] = [*files, path.open("rb")]
+                readers = self._readers.get(node, [])
+                if not any(reader.is_current() for reader in readers):
+                    reader = LogReader(self._cluster.layout.log_path(node))
+                    self._readers[node] = [*readers, reader]
+                    self._logged[reader] = b""
+        for reader in self._logged:
+            self._logged[reader] += reader.read()
 
     def _record(self, node: str, log: bytes) -> None:
         record = self._recorder.record

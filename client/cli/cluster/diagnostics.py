@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import sys
 import time
-from collections import deque
 from collections.abc import Sequence
-from contextlib import suppress
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -59,34 +56,15 @@ def _label_line(node: str, line: str, nodes: Sequence[str]) -> str:
     return line if len(nodes) == 1 else f"{node} {line}"
 
 
-def _read_tail(log_path: Path, count: int) -> tuple[list[str], int]:
-    """Return the last `count` complete lines of a log, and the byte offset after them. A missing log counts as empty.
-
-    Both come from one pass over the file, so a line that is logged meanwhile is neither repeated nor skipped.
-    """
-    tail = deque[bytes](maxlen=count)
-    offset = 0
-    with suppress(FileNotFoundError), log_path.open("rb") as log:
-        for line in log:
-            if not line.endswith(b"\n"):
-                break
-            tail.append(line)
-            offset += len(line)
-    return [line.removesuffix(b"\n").decode(errors="replace") for line in tail], offset
-
-
 def _follow_logs(layout: Layout, nodes: Sequence[str], tail_lines: int) -> None:
     """Print the last `tail_lines` of each log and then new lines, until an interrupt or the cluster's deletion."""
-    offsets: dict[str, int] = {}
-    for node in nodes:
-        lines, offsets[node] = _read_tail(layout.log_path(node), tail_lines)
-        for line in lines:
-            print(_label_line(node, line, nodes))
+    from tenfold.cluster.local.node_log import follow_lines
+
+    followers = {node: follow_lines(layout.log_path(node), tail_lines) for node in nodes}
     try:
         while layout.exists():
-            for node in nodes:
-                lines, offsets[node] = layout.read_log_from(node, offsets[node])
-                for line in lines:
+            for node, follower in followers.items():
+                for line in next(follower):
                     print(_label_line(node, line, nodes))
             sys.stdout.flush()
             time.sleep(FOLLOW_POLL_S)

@@ -14,6 +14,7 @@ from tenfold.chaos.selftest.history import History, Recorder, make_header, read_
 from tenfold.chaos.selftest.recovery.node_logs import NodeLogs
 from tenfold.chaos.selftest.verdict import check_history, unmet_requirements
 from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.local.node_log import rotate_if_large
 from tenfold.cluster.telemetry.events import NODE_CRASHED
 
 
@@ -42,6 +43,18 @@ def check_log(tmp_path, text, fault="kill", node="n1"):
             file.write(with_times(text))
         log.unlink()
     return check_history(read_history(path), path)
+
+
+@pytest.mark.parametrize(("rotations", "result"), [(1, "violated"), (2, "undecided")])
+async def test_a_rotation_hides_no_exception_unnoticed(tmp_path, rotations, result):
+    log, path = tmp_path / "node.log", tmp_path / "history.jsonl"
+    cluster = Mock(LocalCluster, nodes=["n1"], layout=Mock(log_path=lambda _: log))
+    header = make_header(1, {"loads": ["kv", "blob"]}, {})
+    with log.open("ab", buffering=0) as file, Recorder(path, header) as recorder, NodeLogs(cluster, recorder):
+        file.write(with_times(logged("KeyError: 1")).encode())
+        for _ in range(rotations):
+            await rotate_if_large(log, file.fileno(), bytes_max=1)
+    assert {row.name: row.result for row in check_history(read_history(path), path).guarantees}["nodes-clean"] == result
 
 
 @pytest.mark.parametrize(
