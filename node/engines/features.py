@@ -15,6 +15,7 @@ from tenfold.node.engines.cache.machine import (
 from tenfold.node.engines.database.batched_migrations import FEATURE_BATCHED_MIGRATIONS
 from tenfold.node.engines.database.deltas import FEATURE_LZ4_DELTAS, FEATURE_PIECE_DELTAS
 from tenfold.node.engines.stream.catalog import FEATURE_SETTINGS_VERSIONS
+from tenfold.node.engines.stream.idle_producers import FEATURE_PRUNED_PRODUCERS
 
 FEATURE_CLOSED_PARTITIONS = "closed partitions"
 """Feature flag: the node refuses records for a partition that resharding has closed."""
@@ -113,6 +114,7 @@ FEATURES = (
     FEATURE_MONGODB_TRANSACTIONS,
     FEATURE_MONGODB_OPTIONS,
     FEATURE_SETTINGS_VERSIONS,
+    FEATURE_PRUNED_PRODUCERS,
     FEATURE_EARLY_EXPIRY,
     FEATURE_TRANSACTION_CHECKS,
 )

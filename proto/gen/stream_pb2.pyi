@@ -81,6 +81,10 @@ class StreamOp(_message.Message):
         """
         TRIM: StreamOp._Kind.ValueType  # 14
         """Delete a partition's records before `offset`, but none from the first open transaction on."""
+        PRUNE: StreamOp._Kind.ValueType  # 16
+        """Note that the producer's row with the key `data` is unchanged, and delete it after a week. Only a leader
+        proposes this, once every node knows it.
+        """
 
     class Kind(_Kind, metaclass=_KindEnumTypeWrapper): ...
     APPEND: StreamOp.Kind.ValueType  # 0
@@ -133,6 +137,10 @@ class StreamOp(_message.Message):
     """
     TRIM: StreamOp.Kind.ValueType  # 14
     """Delete a partition's records before `offset`, but none from the first open transaction on."""
+    PRUNE: StreamOp.Kind.ValueType  # 16
+    """Note that the producer's row with the key `data` is unchanged, and delete it after a week. Only a leader
+    proposes this, once every node knows it.
+    """
 
     KIND_FIELD_NUMBER: _builtins.int
     TOPIC_FIELD_NUMBER: _builtins.int

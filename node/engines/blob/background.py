@@ -22,6 +22,8 @@ from tenfold.node.directories import cluster_directory
 from tenfold.node.engines.background import BackgroundTasks, local_sql, log_and_skip_errors, query_local_replica, repeat
 from tenfold.node.engines.blob.chunk_service import ChunkService, Removal
 from tenfold.node.engines.blob.deleted_buckets import next_deleted_bucket
+from tenfold.node.engines.blob.references import UPLOAD_GRACE_MS, BodyReferences
+from tenfold.node.engines.database.database import Execute
 from tenfold.node.engines.reset.hook import Lifetime, SavedState
 from tenfold.node.storage.chunks import ChunkFiles
 from tenfold.node.storage.folder import RealFolder
@@ -39,6 +41,7 @@ LIFECYCLE_EVERY_MAX_S = 3600.0
 LIFECYCLE_STEP_PAUSE_S = 0.05
 """Each step of a bucket's rules is a commit. The pause lets other operations go first."""
 CLEAN_EVERY_S = 30.0
+PRUNE_EVERY_S = 3600.0
 REPAIR_EVERY_S = 5.0
 AUDIT_EVERY_S = 5.0
 SWEEP_EVERY_S = 30.0
@@ -90,6 +93,7 @@ class BlobTasks(BackgroundTasks):
         work = [
             repeat(lambda: apply_lifecycle_rules(host), *_scale(LIFECYCLE_EVERY_S, LIFECYCLE_EVERY_MAX_S, factor)),
             repeat(lambda: clean_deleted_buckets(host), CLEAN_EVERY_S * factor),
+            repeat(lambda: prune_obsolete_rows(host), PRUNE_EVERY_S),
             self._maintain_files(host, factor),
         ]
         if host.peer_streams is not None:  # The cluster spans hosts, each with its own master key file.
@@ -189,6 +193,29 @@ async def clean_deleted_buckets(host: EngineHost) -> None:
             while replica.leading and (sql := local_sql(replica)) and (bucket := next_deleted_bucket(sql)):
                 await (await host.client()).blob.execute(BlobOp.CLEAN_BUCKET, bucket)
                 await asyncio.sleep(LIFECYCLE_STEP_PAUSE_S)
+
+
+async def prune_obsolete_rows(host: EngineHost) -> None:
+    """Advance the floor of each led shard that has rows to prune, unless the sweeps of chunk files do that.
+
+    A shard whose objects are all small has no such files.
+    """
+    for replica in host.node.shards.led_replicas():
+        with log_and_skip_errors("obsolete rows of objects were not deleted", shard=replica.shard):
+            wall_ms = host.node.ports.clock.wall_ms()
+            if (sql := local_sql(replica)) and _needs_pruning(sql, wall_ms):
+                from tenfold.node.engines.blob.garbage import advance_floor
+
+                await advance_floor((await host.client()).blob, replica.shard, wall_ms)
+
+
+def _needs_pruning(sql: Execute, wall_ms: int) -> bool:
+    if not sql("SELECT 1 FROM sqlite_schema WHERE name='need'").get:
+        return False
+    floor_lag_s = (wall_ms - UPLOAD_GRACE_MS - BodyReferences(sql).floor_ms) / 1000
+    if floor_lag_s < 2 * PRUNE_EVERY_S:  # A sweep has advanced it.
+        return False
+    return bool(sql("SELECT EXISTS(SELECT 1 FROM need WHERE uses=0) OR EXISTS(SELECT 1 FROM upload)").get)
 
 
 TASKS_CLASS = BlobTasks

@@ -176,20 +176,23 @@ class GarbageCollector:
         return {self._garbage[name].former_object for name in self._read_at_s}
 
     async def _advance_floor(self, shard: int) -> None:
-        """Raise the shard's floor to UPLOAD_GRACE_MS before now.
-
-        Each operation also deletes a batch of the metadata that the floor makes obsolete, so the operation is
-        repeated until none is left.
-        """
-        # The first argument is the routing key. It is empty, because the shard is given explicitly.
-        op = self._blob.op(b"", kind=BlobOp.ADVANCE_FLOOR, ms=self._clock.wall_ms() - references.UPLOAD_GRACE_MS)
-        while True:
-            (result,) = await self._blob.run(op, shard=shard)
-            has_more = result.left
-            if not has_more:
-                break
+        await advance_floor(self._blob, shard, self._clock.wall_ms())
         self._shards[shard].floor_advanced_at_s = self._clock.monotonic()
         self._shards[shard].floor_ms = None  # Rows may have been pruned, even if the floor was already higher.
+
+
+async def advance_floor(blob: Blob, shard: int, wall_ms: int) -> None:
+    """Raise a shard's floor to UPLOAD_GRACE_MS before `wall_ms`.
+
+    Each operation also deletes a batch of the metadata that the floor makes obsolete, so the operation is
+    repeated until none is left.
+    """
+    # The first argument is the routing key. It is empty, because the shard is given explicitly.
+    op = blob.op(b"", kind=BlobOp.ADVANCE_FLOOR, ms=wall_ms - references.UPLOAD_GRACE_MS)
+    has_more = True
+    while has_more:
+        (result,) = await blob.run(op, shard=shard)
+        has_more = result.left
 
 
 async def find_garbage(blob: Blob, chunks: ChunkService, names: list[str], silent_shards: set[int]) -> set[str]:

@@ -55,6 +55,8 @@ TRANSACTIONAL_ID = b"p"
 """producer id -> transactional id"""
 PRODUCER_COUNTER = b"c"
 """The number of producer ids that this shard has allocated."""
+IDLE_MARK = b"z"
+"""key of a producer's row -> its checksum, and the shard time since which it is unchanged (see idle_producers.py)"""
 
 BATCH_SENTINELS = (b"a\xff", b"b\xff")
 """The keys of two empty rows that sort just before and just after all BATCH rows.

@@ -145,6 +145,9 @@ class TransactionHandlers:
             result = await self._take_over_transactional_id(op)
         else:
             (result,) = await self._stream.run(shard, op)
+        if result.error and await self._is_forgotten(op.name):  # As in Kafka, its producer starts again.
+            op.producer = op.epoch = 0
+            result = await self._take_over_transactional_id(op)
         if result.error:
             raise KafkaError(fenced_code(request))
         await self._stream.finish_transaction(result.transaction)  # writes the markers of an earlier transaction
@@ -154,6 +157,11 @@ class TransactionHandlers:
             producer_id=ProducerId(result.transaction.producer),
             producer_epoch=i16(result.transaction.epoch),
         )
+
+    async def _is_forgotten(self, transactional_id: str) -> bool:
+        """Return whether a transactional id has no state, as after a week without use."""
+        transaction = await read_transaction(self._broker, transactional_id)
+        return transaction is not None and not transaction.producer
 
     def _has_checks(self) -> bool:
         """Return whether every replica would apply `records_outcome` and `always_marked`."""
