@@ -60,7 +60,7 @@ def _is_file_at(descriptor: int, path: Path) -> bool:
 async def rotate_if_large(log: Path, descriptor: int, bytes_max: int = LOG_BYTES_MAX) -> None:
     """Rotate `log` if it has reached `bytes_max` and `descriptor` appends to it. Raises OSError.
 
-    If the disk has no room for the copy, the log may grow to twice that size. Then it is emptied without a copy.
+    If the disk is too full for the copy, the log may grow to twice that size. Then it is emptied without a copy.
     """
     size = os.fstat(descriptor).st_size
     if size < bytes_max or not _is_file_at(descriptor, log):

@@ -1,4 +1,4 @@
-"""Keeps a backlog of expired leases from delaying the locks that somebody wants.
+"""Keeps a backlog of expired leases from delaying the locks that clients ask for.
 
 A *backlog* is what has expired by the *horizon* but is not removed yet (see state_machine/horizon.py). While there is
 one, a command first removes the expired claims of its locks, a pulse first serves the locks that have waiters, and
