@@ -9,7 +9,7 @@ from tenfold.cluster.limits import DEFAULT
 from tenfold.node.engines.lock import queries
 from tenfold.node.replication.state_machine.horizon import HORIZON_KEY
 from tenfold.proto.gen.lock_pb2 import EXCLUSIVE, SEMAPHORE, SHARED, LockEvent, LockList, LockQuery, LockRelease
-from tests.node.engines.lock.test_machine import acquire, acquire_request, release
+from tests.node.engines.lock.commands import acquire, acquire_request, release
 from tests.node.replication.state_machine.shard_world import ShardWorld
 
 HOLDER, OTHER = 100, 101

@@ -10,7 +10,6 @@ from tenfold.node.engines.lock.records import Claim, Lock
 from tenfold.proto.gen.lock_pb2 import (
     SEMAPHORE,
     SHARED,
-    LockAcquire,
     LockEdges,
     LockEndLease,
     LockEvent,
@@ -19,22 +18,10 @@ from tenfold.proto.gen.lock_pb2 import (
     LockRelease,
     LockRenew,
 )
+from tests.node.engines.lock.commands import acquire, acquire_request, release
 from tests.node.replication.state_machine.shard_world import ShardWorld, tiny
 
 CHANGED = LockEvent.CHANGED
-
-
-def acquire_request(lease, name="a", **fields):
-    defaults = {"attempt": 1, "owner": f"w{lease}", "ttl_ms": 1000, "wait_ms": 5000, "new_lease": True}
-    return LockAcquire(name=name, lease=lease, **{**defaults, **fields})
-
-
-def acquire(shard, lease, name="a", **fields):
-    return shard.locked(acquire=acquire_request(lease, name, **fields))
-
-
-def release(shard, lease, name="a", **fields):
-    return shard.locked(release=LockRelease(name=name, lease=lease, **{"attempt": 1, **fields}))
 
 
 def test_only_the_principal_that_created_a_lease_can_use_it():
