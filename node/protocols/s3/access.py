@@ -115,6 +115,11 @@ async def permits(call: Call, need: RequiredAction) -> bool:
     return True
 
 
+async def permits_without_lookup(call: Call, need: RequiredAction) -> bool:
+    """Return whether the sender's own rights and the cached policy allow an action. Sharing may allow more."""
+    return _is_granted(call, need) and await _cached_policy_permits(call, need)
+
+
 async def require(call: Call, need: RequiredAction) -> BlobObject | None:
     """Raise AccessDenied or PermissionDenied unless the sender may perform an action.
 

@@ -16,17 +16,18 @@ from base64 import b64decode, urlsafe_b64encode
 from typing import TypedDict
 
 from tenfold.client.blob.state import from_pairs, s3_error_name
+from tenfold.cluster.access.grants import Right
 from tenfold.cluster.errors import TenfoldError
 from tenfold.node.engines.blob.events import region_of
 from tenfold.node.engines.blob.versions import AGE_MIN, age_of
 from tenfold.node.faults.effects import shortened_size
 from tenfold.node.protocols.aws.documents import XmlElements, format_timestamp
 from tenfold.node.protocols.http.server import Response
-from tenfold.node.protocols.s3 import checksums
+from tenfold.node.protocols.s3 import access, actions, checksums
 from tenfold.node.protocols.s3.call import Call
-from tenfold.node.protocols.s3.description import storage_class
+from tenfold.node.protocols.s3.description import CONTROL_CHARACTER, storage_class
 from tenfold.node.protocols.s3.errors import QUOTED_VALUE_MAX, S3Error
-from tenfold.node.protocols.s3.parameters import parse_number
+from tenfold.node.protocols.s3.parameters import METADATA, parse_number
 from tenfold.node.protocols.s3.responses import OWNER, bucket_arn, xml
 from tenfold.node.protocols.s3.uploads import upload_elements
 from tenfold.proto.gen.blob_pb2 import BlobAnswer, BlobObject, BlobQuery
@@ -35,6 +36,8 @@ BUCKETS_MAX = 10_000
 AFTER_ALL_VERSIONS = 0
 START_TOKEN = "start"
 """The continuation token of an empty first page. Its length is not that of any Base64 text."""
+ELEMENT_NAME = re.compile(r"[-.\w]+", re.ASCII)
+"""The names of user metadata that can be part of the name of an XML element."""
 
 
 class KeyRange(TypedDict):
@@ -169,13 +172,32 @@ async def _list_keys(
     key whose age is `after_age`.
     """
     limit = call.page_size("max-keys")
+    with_metadata = call.arguments.get("metadata", "").lower() == "true"
     page = await call.query_bucket(
-        BlobQuery.LIST, **_key_range(call, after), count=limit, described=True, versions=versions, after_age=after_age
+        BlobQuery.LIST,
+        **_key_range(call, after),
+        count=limit,
+        described=True,
+        detailed=with_metadata,
+        versions=versions,
+        after_age=after_age,
     )
+    for entry in page.objects:
+        if entry.about.meta and not (with_metadata and await _may_read_metadata(call, entry, versions=versions)):
+            del entry.about.meta[:]
     if (size := await shortened_size(len(page.objects))) < len(page.objects):
         del page.objects[size:]
         page.more = True
     return page, [("Name", call.bucket), ("MaxKeys", limit), *_common_elements(call, page)]
+
+
+async def _may_read_metadata(call: Call, entry: BlobObject, *, versions: bool) -> bool:
+    """Return whether a listing may show an object's user metadata, which takes the right to read that object."""
+    version = entry.version if versions else ""
+    need = access.RequiredAction(
+        actions.versioned_action("GetObject", version), Right.READ, call.bucket, entry.key, version
+    )
+    return not entry.about.HasField("customer_key") and await access.permits_without_lookup(call, need)
 
 
 def _key_range(call: Call, after: str) -> KeyRange:
@@ -221,6 +243,13 @@ def _entry_element(
     row += [("ETag", f'"{entry.etag}"'), ("Size", entry.size), ("StorageClass", storage_class(entry.about))]
     for name, value in checksums.with_type(from_pairs(entry.about.checksums)).items():
         row.append(("ChecksumType", value) if name == "type" else ("ChecksumAlgorithm", name.upper()))
+    if entry.about.meta:  # MinIO's extension, from which `mc mirror -a` learns a file's original time.
+        metadata: XmlElements = [
+            ((METADATA + pair.name).title(), pair.value)
+            for pair in entry.about.meta
+            if ELEMENT_NAME.fullmatch(pair.name) and not CONTROL_CHARACTER.search(pair.value)
+        ]
+        row.append(("UserMetadata", metadata))
     tag = "Version" if versions else "Contents"
     return tag, row
 

@@ -92,9 +92,6 @@ CONFIRM_LOCKOUT = "x-amz-confirm-remove-self-bucket-access"
 """Confirms that a new bucket policy may lock its sender out. It is accepted and has no effect."""
 READ_HEADERS = ("x-amz-checksum-mode", *customer_keys.HEADERS)
 LISTING_QUERY = ("delimiter", "encoding-type", "prefix")
-METADATA_HINT = "metadata"
-"""MinIO's clients offer every server to add each object's metadata to a listing, and do without it if the server
-declines, as Amazon S3 does. So does Tenfold, because a sender who may list a bucket need not be allowed to read it."""
 LISTING_HEADERS = ("x-amz-optional-object-attributes",)
 VERSION_QUERY = ("versionId",)
 READ_QUERY = (*VERSION_QUERY, "partNumber", *(f"response-{name}" for name in CONTENT_HEADERS))
@@ -190,7 +187,7 @@ OPERATIONS = (
         BUCKET,
         (),
         listings.list_objects,
-        query=(*LISTING_QUERY, "marker", "max-keys", METADATA_HINT),
+        query=(*LISTING_QUERY, "marker", "max-keys", "metadata"),
         headers=LISTING_HEADERS,
     ),
     Operation(
@@ -199,7 +196,7 @@ OPERATIONS = (
         BUCKET,
         ("list-type",),
         listings.list_objects_v2,
-        query=(*LISTING_QUERY, "continuation-token", "fetch-owner", "max-keys", "start-after", METADATA_HINT),
+        query=(*LISTING_QUERY, "continuation-token", "fetch-owner", "max-keys", "start-after", "metadata"),
         headers=LISTING_HEADERS,
     ),
     Operation(
@@ -208,7 +205,7 @@ OPERATIONS = (
         BUCKET,
         ("versions",),
         listings.list_versions,
-        query=(*LISTING_QUERY, "key-marker", "max-keys", "version-id-marker", METADATA_HINT),
+        query=(*LISTING_QUERY, "key-marker", "max-keys", "version-id-marker", "metadata"),
         headers=LISTING_HEADERS,
     ),
     Operation(

@@ -103,6 +103,14 @@ def test_a_policy_names_credentials_and_its_deny_overrides_their_grants(world, s
     assert error_of(s3.delete_object, Bucket=bucket, Key="k") is None
 
 
+def test_a_listing_shows_no_metadata_of_an_object_that_its_sender_may_not_read(world, s3, bucket):
+    for key in "open", "closed":
+        s3.put_object(Bucket=bucket, Key=key, Metadata={"note": f"about {key}"})
+    set_policy(s3, bucket, {"Effect": "Deny", "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{bucket}/closed"})
+    body = world.send("GET", f"/{bucket}?list-type=2&metadata=true").body
+    assert b"<Key>closed</Key>" in body and b"about open" in body and b"about closed" not in body
+
+
 def test_the_owner_is_denied_too_but_can_always_remove_the_policy(s3, bucket):
     insecure = {"Bool": {"aws:SecureTransport": False}}
     set_policy(

@@ -339,11 +339,12 @@ def test_an_upload_takes_the_metadata_directive_of_a_multipart_copy(world):
 
 
 @pytest.mark.parametrize("listing", ["", "list-type=2&", "versions&"])
-def test_a_listing_with_the_metadata_hint_of_minio_has_the_objects(world, listing):
+def test_a_listing_has_user_metadata_only_with_the_parameter_of_minio(world, listing):
     bucket = world.bucket()
-    world.send("PUT", f"/{bucket}/k", b"data", {"x-amz-meta-colour": "private"})
+    world.send("PUT", f"/{bucket}/k", b"data", {"x-amz-meta-mc-attrs": "a<b", "x-amz-meta-no+xml": "c"})
     body = world.send("GET", f"/{bucket}?{listing}metadata=true").body
-    assert b"<Key>k</Key>" in body and b"private" not in body
+    assert b"<UserMetadata><X-Amz-Meta-Mc-Attrs>a&lt;b</X-Amz-Meta-Mc-Attrs></UserMetadata>" in body
+    assert b"UserMetadata" not in world.send("GET", f"/{bucket}?{listing}metadata=false").body
 
 
 def test_only_a_read_takes_the_tags_hint_of_minio(world):

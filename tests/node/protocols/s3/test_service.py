@@ -169,7 +169,7 @@ async def test_mc_mirrors_a_folder_with_its_attributes_in_both_directions(tmp_pa
         await mc("mb", "t/files")
         for source, target in ("here", "t/files"), ("t/files", "there"):
             assert "large" in await mc("mirror", "-a", source, target)
-            assert "large" not in await mc("mirror", "-a", source, target), "a second run has nothing to copy"
+            assert "large" not in await mc("mirror", "-a", "--overwrite", source, target), "nothing has changed"
     for name in sizes:
         copy = tmp_path / "there" / name
         assert filecmp.cmp(tmp_path / "here" / name, copy, shallow=False)
