@@ -157,24 +157,22 @@ def test_an_interrupted_reset_is_visible_and_deletes_no_later_write(tmp_path):
     with (
         ThreadPoolExecutor() as threads,
         SyncLocalCluster(nodes=1, shards=2, dir=tmp_path, aws_fallback=url) as cluster,
-        redis.Redis.from_url(cluster.env()["REDIS_URL"]) as database,
         closing(psycopg.connect(cluster.env()["DATABASE_URL"], autocommit=True)) as sql,
     ):
-        database.set("old", "value")
+        sql.execute("CREATE TABLE old()")
         with silent_fallback:
             with start_command("reset", "--yes", "--dir", tmp_path) as reset:
                 wait_until(lambda: cluster.fetch_shard_map().resets_begun, "the reset never began")
                 reset.send_signal(signal.SIGINT)
                 assert b"the reset is pending" in reset.stderr.read() and reset.wait() == 1
-            writes = [threads.submit(database.set, "new", "value"), threads.submit(sql.execute, "CREATE TABLE new()")]
+            write = threads.submit(sql.execute, "CREATE TABLE new()")
             assert run_json(tmp_path, "status")["pending_reset"]["waiting_for"]
             assert "a reset is pending" in run_text(tmp_path, "status")
             assert "pending reset" in run_failing(tmp_path, "up", "--timeout", 1)
-            assert not any(write.done() for write in writes)
+            assert not write.done(), write.exception()
         cluster.wait_ready()
-        for write in writes:
-            write.result(LIMIT_S)
-        assert database.keys() == [b"new"] and not sql.execute("SELECT * FROM new").fetchall()
+        write.result(LIMIT_S)
+        assert sql.execute("SELECT tablename FROM pg_tables WHERE schemaname = 'public'").fetchall() == [("new",)]
 
 
 @pytest.mark.long

@@ -16,6 +16,7 @@ from tenfold.cluster.types import DEFAULTS_DURABLE_REDIS
 from tenfold.node.engines.reset.background import ResetTasks
 from tenfold.node.engines.reset.hook import ResetHook, WipeBlocked
 from tenfold.node.engines.reset.snapshots import Snapshots
+from tests.client.contract.world import ContractWorld
 from tests.node.cluster_world import ClusterWorld
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.long]
@@ -132,6 +133,22 @@ async def test_a_stalled_reset_is_reported_and_refuses_writes_until_it_has_finis
     assert [(await world.get(key)).value for key in (b"old", *keys)] == [b"", *[b"new"] * len(keys)]
     assert pending_reset_document(world.map(), []) is None
     assert not any(replica.hooks for node in world.nodes.values() for replica in node.shards.replicas.values())
+
+
+async def test_a_write_to_the_durable_cache_waits_for_a_stalled_reset(tmp_path):
+    async with ContractWorld(tmp_path, program_class=None) as world:
+        cache = world.admin.cache
+        await cache.put("old", "value", ttl=3600)
+        world.reset_hooks["n1"]["test"] = blocker = Blocker()
+        blocker.is_blocking = True
+        reset = asyncio.create_task(world.reset())
+        await world.advance_time(RESET_OVERDUE_S + 0.5)
+        write = asyncio.create_task(cache.put("new", "value", ttl=3600))
+        await world.advance_time(2)
+        assert not write.done()
+        blocker.is_blocking = False
+        await asyncio.gather(reset, write)
+        assert (await cache.get("old"), await cache.get("new")) == (None, b"value")
 
 
 def test_a_plain_reset_does_not_restore_the_snapshot_of_a_restore_that_never_began(monkeypatch):

@@ -6,6 +6,7 @@ import os
 import socket
 from functools import partial
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import psycopg
 import pytest
@@ -105,6 +106,23 @@ async def start_fake_server(greeting, path, stack):
 
     await stack.enter_async_context(await asyncio.start_unix_server(answer, path))
     return arrivals
+
+
+@pytest.mark.parametrize("size", [10, 100_000])
+async def test_what_a_client_sends_during_an_overdue_reset_is_forwarded_afterwards(size):
+    proxy, reset = Proxy(), asyncio.get_running_loop().create_future()
+    proxy.overdue_reset = lambda: None if reset.done() else reset
+    connection = ClientConnection(proxy)
+    connection.transport = transport = Mock(is_closing=lambda: False)
+    connection._interceptor = interceptor = Mock()
+    connection.data_received(b"a" * size)
+    await asyncio.sleep(0)
+    reset.set_result(None)
+    connection.data_received(b"b")  # It must not overtake what is held.
+    interceptor.feed.assert_not_called()
+    await asyncio.sleep(0)
+    interceptor.feed.assert_called_once_with(b"a" * size + b"b")
+    assert transport.pause_reading.called == transport.resume_reading.called == (size > 10)
 
 
 async def test_why_a_server_rejects_the_barrier_is_logged_once(tmp_path):
