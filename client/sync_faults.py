@@ -9,12 +9,13 @@ block on that handle removes the fault.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Coroutine, Mapping
+from contextlib import closing
 from functools import update_wrapper
 from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar
 
 from tenfold.client.core.sync_wrapper import Loop, SyncWrapper, blocking
+from tenfold.client.core.user_threads import UserThreads
 from tenfold.cluster.faults.controller import Faults
 from tenfold.cluster.faults.handles import Handle, Injection, RuleHandle
 from tenfold.cluster.faults.hits import Hit
@@ -55,7 +56,8 @@ class SyncHandle:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await asyncio.to_thread(self.remove)
+        with closing(UserThreads()) as threads:
+            await threads.run(self.remove)
 
 
 class SyncRuleHandle(SyncHandle):

@@ -268,7 +268,7 @@ class Blob(FileTransfers):
         upload = partial(
             self.upload_and_commit, bucket, key, about=description, if_absent=if_absent, if_etag=if_etag.strip('"')
         )
-        if (pieces := as_pieces(data)) is not None:
+        if (pieces := as_pieces(data, self.context.tasks.file_threads)) is not None:
             with self.context.each_request_within(deadline_s):
                 return await upload(pieces)  # It takes no slot, because its source may be waiting for another transfer.
         content = as_bytes(data, "data")
@@ -590,7 +590,7 @@ class SyncBlob(SyncWrapper[Blob]):
         if mode in WRITE_MODES:
             blob.context.check_deadline(deadline_s)
             put = partial(blob.put, bucket, key, content_type=content_type, deadline_s=deadline_s)
-            return BlockingWriter(put, self._loop, text_encoding)
+            return BlockingWriter(put, self._loop, blob.context.tasks.file_threads, text_encoding)
         async_reader = self._run(open_reader(blob, bucket, key, version, deadline_s))
         reader = BufferedReader(BlockingReader(async_reader, self._loop), READ_BUFFER_BYTES)
         return TextIOWrapper(reader, text_encoding) if text_encoding else reader

@@ -23,6 +23,7 @@ from tenfold.client.blob.state import build_description
 from tenfold.client.core.arguments import as_bytes
 from tenfold.client.core.iteration import Iteration
 from tenfold.client.core.request import raise_if_error
+from tenfold.client.core.user_threads import UserThreads
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.proto.gen.blob_pb2 import BlobObject
 
@@ -93,8 +94,9 @@ class Reader:
 class Writer:
     """An async writer whose data becomes an object when its `async with` block ends."""
 
-    def __init__(self, file: IO[bytes]) -> None:
+    def __init__(self, file: IO[bytes], threads: UserThreads) -> None:
         self._file = file
+        self._threads = threads
         self._turn = asyncio.Lock()  # Concurrent writes keep their order.
         self._is_incomplete = False
 
@@ -105,7 +107,7 @@ class Writer:
             async with self._turn:
                 if self._is_incomplete:
                     raise _incomplete_error()
-                return await asyncio.to_thread(self._file.write, content)
+                return await self._threads.run(self._file.write, content)
         except BaseException:
             self._is_incomplete = True
             raise
@@ -115,7 +117,7 @@ class Writer:
         async with self._turn:
             if self._is_incomplete:
                 raise _incomplete_error()
-            await put(lambda: read_file(self._file, 0))
+            await put(lambda: read_file(self._file, self._threads, 0))
 
 
 def _incomplete_error() -> TenfoldError:
@@ -136,7 +138,7 @@ async def open_object(
         return
     description = build_description(content_type, meta=None)
     with SpooledTemporaryFile[bytes](SPOOL_BYTES_MAX) as file:
-        writer = Writer(file)
+        writer = Writer(file, blob.context.tasks.file_threads)
         yield writer
         with blob.context.each_request_within(deadline_s):
             await writer._store(lambda pieces: blob.upload_and_commit(bucket, key, pieces, about=description))
@@ -203,9 +205,10 @@ class BlockingWriter(SpooledTemporaryFile[Any]):
     `close` is *deferred*: `__exit__` stores the object only if the block has handled the exception.
     """
 
-    def __init__(self, put: PutObject, loop: Loop, encoding: str | None) -> None:
+    def __init__(self, put: PutObject, loop: Loop, threads: UserThreads, encoding: str | None) -> None:
         super().__init__(SPOOL_BYTES_MAX, "w+" if encoding else "w+b", encoding=encoding)
         self._put = put
+        self._threads = threads
         self._loop = loop
         self._failure: TenfoldError | None = None  # what every further `write` and `close` raises
         self._exception_at_entry: ActiveException | None = None  # None outside the `with` block
@@ -260,7 +263,7 @@ class BlockingWriter(SpooledTemporaryFile[Any]):
             file.flush()
             binary_file = getattr(file, "buffer", file)  # a text file wraps a binary one
             try:
-                self._loop.run(self._put(lambda: read_file(binary_file, 0)))
+                self._loop.run(self._put(lambda: read_file(binary_file, self._threads, 0)))
             except TenfoldError as error:
                 self._failure = error
                 raise

@@ -42,6 +42,7 @@ from tenfold.client.blob.state import (
 )
 from tenfold.client.core.pipes import read_pipe
 from tenfold.client.core.tasks import Tasks, map_concurrently
+from tenfold.client.core.user_threads import UserThreads
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.proto.gen.blob_pb2 import BlobAbout, BlobObject, BlobOp, BlobPart, BlobQuery
 
@@ -90,8 +91,9 @@ class SourceFile(FileIO):
     `stat` is the file's status when it was opened. `mtime` is its modification time as text, in seconds since 1970.
     """
 
-    def __init__(self, path: str | Path) -> None:
+    def __init__(self, path: str | Path, threads: UserThreads) -> None:
         super().__init__(os.fspath(path))
+        self._threads = threads
         self.stat = os.fstat(self.fileno())
         mtime_s = Decimal(self.stat.st_mtime_ns).scaleb(-9)  # a float would lose the nanoseconds
         self.mtime = f"{mtime_s.normalize():f}"
@@ -99,7 +101,7 @@ class SourceFile(FileIO):
     async def read_range(self, start: int, end: int) -> AsyncIterator[bytes]:
         """Yield the bytes from `start` up to but excluding `end`."""
         for offset in range(start, end, IO_BYTES):
-            piece = await asyncio.to_thread(os.pread, self.fileno(), min(IO_BYTES, end - offset), offset)
+            piece = await self._threads.run(os.pread, self.fileno(), min(IO_BYTES, end - offset), offset)
             self.check_unchanged()
             yield piece
 
@@ -147,7 +149,7 @@ class FileTransfers(BlobOperations):
         modification time is added as "mtime".
         """
         content_type = content_type or guess_type(str(path))[0] or ""
-        with self.context.each_request_within(deadline_s), SourceFile(path) as source:
+        with self.context.each_request_within(deadline_s), SourceFile(path, self.context.tasks.file_threads) as source:
             validate_key(key)
             if not S_ISREG(source.stat.st_mode):  # a pipe
                 return await self.upload_and_commit(
@@ -271,7 +273,7 @@ class FileTransfers(BlobOperations):
             offset = file.tell() if file.seekable() else 0
             await reporter.add(offset)
             async for piece in split_into_blocks(self._read_with_retries(record, offset), IO_BYTES):
-                await asyncio.to_thread(_write_piece, file, piece, path)
+                await self.context.tasks.file_threads.run(_write_piece, file, piece, path)
                 await reporter.add(len(piece))
 
 

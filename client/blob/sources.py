@@ -6,12 +6,12 @@ can be retried only if its source can start again: a function is called once mor
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Iterator
 from inspect import isawaitable
 from typing import IO, Any, TypeAlias
 
 from tenfold.client.core.arguments import as_bytes, type_error
+from tenfold.client.core.user_threads import UserThreads
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.formats.chunks import BLOCK_BYTES
 
@@ -45,19 +45,19 @@ def is_seekable(data: Any) -> bool:
     return hasattr(data, "seekable") and data.seekable() is True
 
 
-def as_pieces(data: Any) -> Pieces | None:
+def as_pieces(data: Any, threads: UserThreads) -> Pieces | None:
     """Return a source as an upload needs it, or None if `data` is no source."""
     if callable(data):
-        return _restarting(data)
+        return _restarting(data, threads)
     if isinstance(data, AsyncIterable):
         return data
     if is_seekable(data):
         start = data.tell()
-        return lambda: read_file(data, start)
-    return _stream(data) if is_blocking_source(data) else None
+        return lambda: read_file(data, threads, start)
+    return _stream(data, threads) if is_blocking_source(data) else None
 
 
-def _restarting(open_source: Callable[[], object]) -> Callable[[], AsyncIterable[bytes]]:
+def _restarting(open_source: Callable[[], object], threads: UserThreads) -> Callable[[], AsyncIterable[bytes]]:
     """Wrap a function that returns a source. If it returned a used one, a retry would store only the rest."""
     previous: object = None
 
@@ -67,17 +67,17 @@ def _restarting(open_source: Callable[[], object]) -> Callable[[], AsyncIterable
         if source is previous and (isinstance(source, Iterator | AsyncIterator) or hasattr(source, "read")):
             raise invalid("data", "the function must return a new iterator for each attempt; nothing was stored")
         previous = source
-        return _stream(source)
+        return _stream(source, threads)
 
     return restart
 
 
-def _stream(source: Any) -> AsyncIterable[bytes]:
+def _stream(source: Any, threads: UserThreads) -> AsyncIterable[bytes]:
     if isinstance(source, AsyncIterable):
         return source
     if not is_blocking_source(source):
         raise type_error("data", source, "an iterable of bytes or a binary file")
-    return read_file(source) if hasattr(source, "read") else _iterate(source)
+    return read_file(source, threads) if hasattr(source, "read") else _iterate(source)
 
 
 async def _iterate(pieces: Iterable[bytes]) -> AsyncIterator[bytes]:
@@ -85,12 +85,12 @@ async def _iterate(pieces: Iterable[bytes]) -> AsyncIterator[bytes]:
         yield piece
 
 
-async def read_file(file: Any, start: int | None = None) -> AsyncIterator[bytes]:
+async def read_file(file: Any, threads: UserThreads, start: int | None = None) -> AsyncIterator[bytes]:
     """Yield a file's content from the offset `start`, or from its current position. Its `read` may be async."""
     if start is not None:
-        await asyncio.to_thread(file.seek, start)
+        await threads.run(file.seek, start)
     while True:
-        result = await asyncio.to_thread(file.read, IO_BYTES)
+        result = await threads.run(file.read, IO_BYTES)
         if not (piece := _require_binary(await result if isawaitable(result) else result)):
             return
         yield piece

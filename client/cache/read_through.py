@@ -6,6 +6,11 @@ revokes (Nishtala et al., "Scaling Memcache at Facebook", 2013).
 
 Every caller reads the key and asks for the lease itself, so it never gets an answer that is older than its call. The
 callers of one client get the same token for as long as the lease lasts, and those with the same token share one loader.
+
+A loader cannot be stopped, and may hang. A load's *first callers* are those that joined it before any caller had left.
+Once they have all left, its lease is no longer renewed, and the load is *given up* when the lease is overdue: any
+caller may then start another. If none does, the loader can still store its value. A loader that returns after it was
+given up was only slow, so the client gives later loads twice that time.
 """
 
 from __future__ import annotations
@@ -24,11 +29,13 @@ from tenfold.client.cache.sender import Sender
 from tenfold.client.core.arguments import as_bytes
 from tenfold.client.core.context import ClientContext
 from tenfold.client.core.session import draw_session_id
-from tenfold.client.core.user_threads import run_in_thread
 from tenfold.client.kv.results import Value
 from tenfold.cluster.errors import TenfoldError
 
-RENEWAL_S = LEASE_MS / 3 / 1000
+LEASE_S = LEASE_MS / 1000
+RENEWAL_S = LEASE_S / 3
+REFRESH_PATIENCE_S = 10.0
+"""How long a refresh in the background counts as a caller of its load."""
 POLL_S = 0.02
 """How often a client checks for the value while another client loads it."""
 
@@ -111,19 +118,40 @@ class _Offer(NamedTuple):
     token: bytes | None
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class _Load:
     """One run of a loader, which the caller with `request` has started."""
 
     request: LoadRequest
-    ended: asyncio.Event = field(default_factory=asyncio.Event)
+    started_at: float
+    settled: asyncio.Event = field(default_factory=asyncio.Event)  # set when it has ended or is given up
     value: bytes = b""
     error: BaseException | None = None
     is_revoked: bool = False
+    is_given_up: bool = False
+    first_callers: int = 0  # that are still waiting
+    has_lost_a_caller: bool = False
 
-    async def result(self) -> bytes:
-        """Return the loaded value, or raise the loader's error. Cancelling the caller does not cancel the loader."""
-        await self.ended.wait()
+    async def wait(self) -> None:
+        """Wait until the load has ended or is given up. Cancelling the caller does not cancel the loader."""
+        if self.has_lost_a_caller:  # Callers that time out one after another would keep a hung load going for ever.
+            await self.settled.wait()
+            return
+        self.first_callers += 1
+        try:
+            await self.settled.wait()
+        finally:
+            self.first_callers -= 1
+            self.has_lost_a_caller = True
+
+    def call_in_thread(self) -> Awaitable[Value] | Value:
+        """Call the loader, unless the load was given up while it waited for a thread."""
+        if self.is_given_up:
+            raise TimeoutError("the load was given up before its loader started")
+        return self.request.loader()
+
+    def result(self) -> bytes:
+        """Return the loaded value, or raise the loader's error."""
         if self.error is not None:
             raise self.error
         return self.value
@@ -141,6 +169,7 @@ class ReadThrough:
         self._polls: dict[tuple[int, bytes], asyncio.Event] = {}
         """The keys that another client is loading. Each event is set when the caller that polls has stopped."""
         self._refreshing: set[tuple[int, bytes]] = set()
+        self._patience_s = 0.0  # No load is given up before it has run this long.
 
     async def get(self, request: LoadRequest) -> bytes:
         """Return a key's value, from the cache or from the loader, and start a background refresh if one is due."""
@@ -161,14 +190,22 @@ class ReadThrough:
             if offer.value is None and offer.token is None:
                 offer = await self._poll(request, offer)
             load = self._load_under(offer, request)
-            if load is not None and load.request is request:
-                return await load.result()
-            if offer.value is not None:
+            if load is not None and load.is_given_up:  # The leader returns the same token until it is released.
+                await self._execute(request, RELEASE, offer.token or b"")
+            elif load is not None and load.request is request:
+                await load.wait()
+                return load.result()
+            elif offer.value is not None:
                 return offer.value
-            if load is not None:
-                value = await load.result()
-                if not load.is_revoked:
-                    return value
+            elif load is not None:
+                await self._join(load)
+                if not load.is_given_up and not load.is_revoked:
+                    return load.result()
+
+    async def _join(self, load: _Load) -> None:
+        """Wait for another caller's load. If this caller is a loader, that load must not wait for its thread."""
+        await self._context.tasks.loader_threads.admit_if_nested(load.call_in_thread)
+        await load.wait()
 
     async def _poll(self, request: LoadRequest, offer: _Offer) -> _Offer:
         """Wait for a better offer than this empty one. One caller polls, and the others then have to ask again."""
@@ -187,9 +224,16 @@ class ReadThrough:
     async def _refresh_ahead(self, request: LoadRequest) -> None:
         """Reload in the background. An error goes to the loop's exception handler, and the next read tries again."""
         try:
-            load = self._load_under(await self._ask_for_lease(request), request)
-            if load is not None:
-                await load.result()
+            offer = await self._ask_for_lease(request)
+            load = self._load_under(offer, request)
+            if load is not None and load.is_given_up:
+                await self._execute(request, RELEASE, offer.token or b"")
+            elif load is not None:
+                with suppress(TimeoutError):  # Nobody cancels this caller, so it leaves by itself.
+                    async with asyncio.timeout(REFRESH_PATIENCE_S):
+                        await load.wait()
+                await load.settled.wait()
+                load.result()
         except TenfoldError:
             if not self._context.tasks.is_closing:
                 raise
@@ -206,15 +250,15 @@ class ReadThrough:
         if token is None:
             return None
         if token not in self._loads:
-            load = self._loads[token] = _Load(request)
-            renewals = self._context.tasks(self._renew(request, token), "cache-lease")
+            load = self._loads[token] = _Load(request, self._context.clock.monotonic())
+            renewals = self._context.tasks(self._renew(load, token), "cache-lease")
 
             def end(task: asyncio.Task[None]) -> None:
                 if task.cancelled():
                     load.error = asyncio.CancelledError()
                 renewals.cancel()
                 self._old_nodes.end_lease(token)
-                self._loads.pop(token).ended.set()
+                self._loads.pop(token).settled.set()
 
             self._context.tasks(self._run(load, token), "cache-load").add_done_callback(end)
         return self._loads[token]
@@ -229,12 +273,14 @@ class ReadThrough:
 
         release = self._context.tasks.cleanup(release_lease)
         try:
-            load.value = await _call_loader(request.loader)
+            load.value = await self._call_loader(load)
         except (Exception, asyncio.CancelledError) as error:
             if (task := asyncio.current_task()) is not None and task.cancelling():
                 raise
             load.error = error
         else:
+            if load.is_given_up:
+                self._patience_s = max(self._patience_s, 2 * self._age_s(load))
             ttl_ms = 0 if request.lifetime.ttl_ms is None else request.lifetime.ttl_ms + request.lifetime.stale_ms
             with suppress(TenfoldError):  # The value is valid even if the cache cannot take it.
                 load.is_revoked = not await self._execute(
@@ -244,20 +290,28 @@ class ReadThrough:
                 return
         release.start()  # The callers do not wait, because in an outage this takes another deadline.
 
-    async def _renew(self, request: LoadRequest, token: bytes) -> None:
-        """Keep other clients from taking the lease over, until it is revoked or this task is cancelled."""
-        while True:
-            await asyncio.sleep(RENEWAL_S)
+    async def _renew(self, load: _Load, token: bytes) -> None:
+        """Keep other clients from taking the lease over while the load has callers, and then give the load up."""
+        is_valid = True
+        await asyncio.sleep(RENEWAL_S)
+        while load.first_callers or self._age_s(load) < self._patience_s:
             with suppress(TenfoldError):
-                if not await self._execute(request, RENEW, token):
-                    return
+                is_valid = is_valid and await self._execute(load.request, RENEW, token)
+            await asyncio.sleep(RENEWAL_S)
+        load.has_lost_a_caller = True
+        await asyncio.sleep(LEASE_S - RENEWAL_S)
+        load.is_given_up = True
+        load.settled.set()
+
+    def _age_s(self, load: _Load) -> float:
+        return self._context.clock.monotonic() - load.started_at
+
+    async def _call_loader(self, load: _Load) -> bytes:
+        """Run a loader, in a thread unless it is a coroutine function."""
+        loader, threads = load.request.loader, self._context.tasks.loader_threads
+        result = loader() if iscoroutinefunction(loader) else await threads.run(load.call_in_thread)
+        return as_bytes(await result if isawaitable(result) else result, "loader")
 
     def _execute(self, request: LoadRequest, name: bytes, *arguments: bytes) -> Awaitable[RedisReply]:
         db, key = request.db_and_key
         return self._sender.execute(db, (name, key, *arguments), request.deadline_s)
-
-
-async def _call_loader(loader: Loader) -> bytes:
-    """Run a loader, in a thread of its own unless it is a coroutine function."""
-    result = loader() if iscoroutinefunction(loader) else await run_in_thread(loader)
-    return as_bytes(await result if isawaitable(result) else result, "loader")

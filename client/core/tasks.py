@@ -18,7 +18,7 @@ from inspect import isawaitable
 from typing import Any, Protocol, TypeVar
 
 from tenfold.client.core.time_limits import TimeLimits
-from tenfold.client.core.user_threads import run_in_thread
+from tenfold.client.core.user_threads import THREADS_MAX, UserThreads
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 
 R = TypeVar("R")
@@ -48,6 +48,9 @@ class Tasks:
         self._finishing: dict[asyncio.Task[None], None] = {}
         self._waits: dict[asyncio.Task[Any], Wait] = {}
         self.time_limits = TimeLimits()
+        self.loader_threads = UserThreads(THREADS_MAX)
+        self.file_threads = UserThreads(THREADS_MAX)  # Slow loaders must not delay transfers.
+        self._callback_threads = UserThreads()  # A lost lock must be reported at once.
         self.is_closing = False
         self.is_blocking = False
         """Whether this is a `SyncClient`, whose users' code must not run on the event loop."""
@@ -110,15 +113,16 @@ class Tasks:
     async def call_user(self, function: Callable[..., R], *arguments: object) -> R:
         """Call a user's function where it may use the client: inline, or for a `SyncClient` in a thread."""
         with self.time_limits.suspended():
-            return await run_in_thread(function, *arguments) if self.is_blocking else function(*arguments)
+            return await self._callback_threads.run(function, *arguments) if self.is_blocking else function(*arguments)
 
     def notify(self, callback: Callable[..., object], *arguments: object) -> None:
         """Call a user's callback without waiting for it. If it returns an awaitable, that is awaited.
 
         Its exceptions go to the loop's exception handler.
         """
+        call: Callable[..., object] = self._callback_threads.start if self.is_blocking else call_guarded
         with self.time_limits.suspended():
-            result = run_in_thread(callback, *arguments) if self.is_blocking else call_guarded(callback, *arguments)
+            result = call(callback, *arguments)
         if isawaitable(result):
             self(_await_fully(result), f"callback {getattr(callback, '__name__', type(callback).__name__)}")
 
@@ -162,6 +166,8 @@ class Tasks:
         running = list(self._running)
         for task in running:
             task.cancel()
+        for threads in (self.loader_threads, self.file_threads, self._callback_threads):
+            threads.close()
         await _wait_for_all(running, CLOSE_STEP_S_MIN)
 
     def _on_task_done(self, task: asyncio.Task[None]) -> None:

@@ -21,7 +21,7 @@ from tenfold.client.lock.session import LockSession
 from tenfold.cluster.errors import TenfoldError, invalid
 
 SyncOnLost = Callable[["SyncHeld"], object]
-"""A function that is called with a lock when it is lost. It runs in a thread of its own, and may use the client."""
+"""A function that is called with a lock when it is lost. It runs in another thread, and may use the client."""
 
 
 class SyncHeld(SyncWrapper[Held]):
@@ -90,7 +90,7 @@ class SyncHeld(SyncWrapper[Held]):
         return self._facade.lost_reason
 
     def when_lost(self, callback: SyncOnLost) -> None:
-        """Have `callback` called once, in a thread of its own, when the lock is lost or if it has been."""
+        """Have `callback` called once, in another thread, when the lock is lost or if it has been."""
         self._loop.call_soon(lambda: self._facade.when_lost(_with_blocking_lock(callback, self._loop)))
 
     def abandon(self) -> None:
@@ -217,7 +217,7 @@ class SyncLock(SyncWrapper[Lock]):
     ) -> Iterator[SyncHeld]:
         """Hold one or more locks for the duration of a `with` block. See `Lock.hold`.
 
-        The owner is the thread that enters the block. `on_lost` runs in a thread of its own, and may use the client.
+        The owner is the thread that enters the block. `on_lost` runs in another thread, and may use the client.
         """
         hold = self._facade_for_thread().hold(
             names,

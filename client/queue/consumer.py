@@ -9,17 +9,17 @@ To *release* a message is to return it to the queue for redelivery. A *long poll
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextvars import copy_context
 from functools import partial
 from inspect import isawaitable, iscoroutinefunction
 from math import inf
 
 from tenfold.client.core.arguments import as_int, to_milliseconds, type_error
-from tenfold.client.core.iteration import Deliveries
+from tenfold.client.core.iteration import Deliveries, SeparateLoops
 from tenfold.client.core.tasks import Tasks, await_shielded
+from tenfold.client.core.user_threads import UserThreads
 from tenfold.client.queue.in_flight import InFlightMessages, MessageSource
 from tenfold.client.queue.operations import Message
 
@@ -71,9 +71,11 @@ class Consumer:
         self._concurrency = concurrency
         self._idle_s = inf if idle is None else idle
         self._start_holding = partial(InFlightMessages, queue, name, visibility, deadline_s)
+        self._loops = SeparateLoops()
 
     def __aiter__(self) -> AsyncGenerator[Message, None]:
-        return Deliveries(self._context, self._iterate)
+        deliveries = Deliveries(self._context, self._iterate, is_divisible=True)
+        return self._loops.begin(deliveries, sys._getframe().f_back)
 
     def __await__(self) -> Generator[object, None, None]:
         """Run the handler on each message until the consumer is idle. Raises InvalidArgument if there is no handler."""
@@ -121,7 +123,7 @@ class _WorkerPool:
         self._handler = handler
         self._concurrency = concurrency
         self._idle_s = idle_s
-        self._threads = ThreadPoolExecutor(concurrency)  # It starts threads only when they are needed.
+        self._threads = UserThreads(for_handlers=True)  # The workers limit its threads, by making one call each.
         self._loop = asyncio.get_running_loop()
         self._busy_workers = 0  # A worker counts as busy from the moment at which its message is received.
         self._last_finished_at = 0.0  # The loop's time when a handler last finished, or when the pool started.
@@ -157,7 +159,7 @@ class _WorkerPool:
     async def stop(self) -> None:
         """Cancel the async handlers, wait for those in threads, and then acknowledge or release every message."""
         self._ended.cancel()
-        self._threads.shutdown(wait=False)
+        self._threads.close()
         for task in self._running:
             if not task.cancelling():  # A second cancellation would interrupt it while it releases its message.
                 task.cancel()
@@ -216,7 +218,12 @@ class _WorkerPool:
 
         If the handler succeeds while the consumer is being cancelled, its message is still acknowledged.
         """
-        call = self._loop.run_in_executor(self._threads, copy_context().run, self._call_handler, message)
+        try:
+            call = self._threads.start(self._handler, message)
+        except RuntimeError as error:  # The handler has not run, so this must not count as a failed attempt.
+            if not self._ended.done():
+                self._ended.set_exception(error)
+            raise asyncio.CancelledError from error
         try:
             result = await await_shielded(call)
         except asyncio.CancelledError:
@@ -227,13 +234,6 @@ class _WorkerPool:
             raise
         if isawaitable(result):
             await result
-
-    def _call_handler(self, message: Message) -> object:
-        """Call the handler in a worker thread, and turn a StopIteration from it into a RuntimeError."""
-        try:
-            return self._handler(message)
-        except StopIteration as error:  # A future cannot hold this exception, and would never complete.
-            raise RuntimeError("the handler raised StopIteration") from error
 
     def _wait_for_dispatch(self) -> asyncio.Future[Message | None]:
         """Register a worker as idle, and return the future through which the dispatcher passes it a message."""

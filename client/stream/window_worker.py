@@ -15,6 +15,7 @@ is its version. A partition's checkpoint is stored in `GroupPart.about`.
 from __future__ import annotations
 
 import asyncio
+import sys
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Generator, Sequence
@@ -91,7 +92,8 @@ class WindowWorker(Member, ABC, Generic[WindowType]):
         """Return the next closed windows whose current version has not been delivered."""
 
     def __aiter__(self) -> AsyncGenerator[WindowType, None]:
-        return Deliveries(self._context, partial(self._process, yield_windows=True), self._deadline_s)
+        deliveries = Deliveries(self._context, partial(self._process, yield_windows=True), self._deadline_s)
+        return self._loops.begin(deliveries, sys._getframe().f_back)
 
     def __await__(self) -> Generator[Any, None, None]:
         return self.run().__await__()

@@ -1,4 +1,4 @@
-"""The parts of the client's contract that need real processes: fork, Ctrl-C and SIGTERM.
+"""The parts of the client's contract that need real processes: fork, Ctrl-C, SIGTERM and the end of the main thread.
 
 tests/client/contract checks the others in virtual time.
 """
@@ -125,3 +125,32 @@ def test_a_signal_commits_the_finished_item_and_releases_the_current_one(directo
             assert {message.body for message in client.queue.receive(name, count=3)} == {b"2", b"3"}
         else:
             assert next(client.stream.consume(name, group=name, idle=TIMEOUT_S)).value == b"2"
+
+
+AFTER_MAIN = """
+import sys, threading
+from tenfold import SyncClient
+
+def work():
+    threading.main_thread().join()
+    with client:
+        client.queue.send("after-main", "handler")
+        client.queue.consume("after-main", lambda job: print(job.body.decode()), idle=0.2)
+        print(client.cache.load("after-main", lambda: "loader").decode())
+        client.blob.create("after-main")
+        with client.blob.open("after-main", "key", "w") as file:
+            file.write("file")
+        client.blob.download_file("after-main", "key", "copy")
+        client.blob.upload_file("copy", "after-main", "copy", progress=lambda *_: None)
+        print(client.blob.get("after-main", "copy").decode())
+
+client = SyncClient.from_directory(sys.argv[1])
+client.start()
+threading.Thread(target=work).start()
+"""
+
+
+def test_a_thread_can_use_the_client_after_the_main_thread_has_ended(directory, tmp_path):
+    command = [sys.executable, "-c", AFTER_MAIN, directory]
+    result = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, cwd=tmp_path)
+    assert result.stdout.split() == ["handler", "loader", "file"], result.stderr

@@ -36,17 +36,12 @@ ADAPTERS = (
     "node/engines/search/",
     "node/storage/disk.py",
     "node/storage/threads.py",
-    "client/blob/files.py",
-    "client/blob/sources.py",
-    "client/blob/file_objects.py",
     "client/cache/",
     "client/cli/",
-    "client/core/pipes.py",
     "client/ui/",
-    "client/queue/consumer.py",
+    "client/core/loops.py",  # It only asks which thread is calling.
     "client/core/sync_wrapper.py",
     "client/core/user_threads.py",
-    "client/sync_faults.py",
     "chaos/selftest/workloads/user/waits.py",  # It only inspects users' task groups.
     "node/faults/channels.py",
     "node/faults/service.py",

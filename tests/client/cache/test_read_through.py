@@ -1,6 +1,7 @@
 """`Cache.load` runs one loader for a crowd, and neither returns nor stores an outdated value."""
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 
@@ -156,3 +157,65 @@ async def test_a_value_that_cannot_be_stored_still_serves_the_crowd(world, ann):
     loader.finish()
     assert await asyncio.gather(*(ann.cache.load("key", loader.load) for _ in range(5))) == [b"loaded"] * 5
     assert (loader.runs, await ann.cache.get("key")) == (1, None)
+
+
+async def load_impatiently(client, loader, **options):
+    with suppress(TimeoutError):
+        return await asyncio.wait_for(client.cache.load("key", loader, **options), 1)
+
+
+@pytest.mark.parametrize("is_same_client", [False, True])
+async def test_a_hung_loader_whose_callers_have_left_does_not_block_its_key(ann, bob, is_same_client):
+    hung = HeldLoader("hung")
+    await load_impatiently(ann, hung.load)
+    successor = ann if is_same_client else bob
+    assert await asyncio.wait_for(successor.cache.load("key", returning("new")), LEASE_S + 1.5) == b"new"
+    hung.finish()
+    assert await ann.cache.load("key", hung.load) == b"new"
+
+
+async def test_nor_do_callers_that_time_out_one_after_another(world, ann):
+    hung = HeldLoader()
+    callers = [asyncio.create_task(load_impatiently(ann, hung.load))]
+    for _ in range(12):
+        await world.advance_time(0.5)
+        callers.append(asyncio.create_task(load_impatiently(ann, returning("new"))))
+    assert (await asyncio.gather(*callers))[-1] == b"new"
+
+
+async def test_nor_does_a_hung_refresh(world, ann, bob):
+    await ann.cache.put("key", "old", ttl=1)
+    assert await ann.cache.load("key", HeldLoader().load, ttl=10, ahead=5) == b"old"
+    await world.advance_time(2)
+    assert await asyncio.wait_for(bob.cache.load("key", returning("new")), 15) == b"new"
+
+
+async def test_a_caller_that_stays_keeps_the_lease_when_the_first_leaves(world, ann, bob):
+    loader = HeldLoader()
+    first = await loader.start(ann, "key")
+    others = asyncio.gather(*(client.cache.load("key", loader.load) for client in (ann, bob)))
+    await world.advance_time(0.1)
+    first.cancel()
+    await world.advance_time(2 * LEASE_S)
+    loader.finish()
+    assert await others == [b"loaded"] * 2 and loader.runs == 1
+
+
+async def test_a_loader_without_callers_still_stores_its_value(world, ann):
+    loader = HeldLoader()
+    await load_impatiently(ann, loader.load)
+    await world.advance_time(2 * LEASE_S)
+    loader.finish()
+    await world.advance_time(0.1)
+    assert await ann.cache.get("key") == b"loaded"
+
+
+@pytest.mark.long
+async def test_a_loader_that_is_slower_than_all_its_callers_fills_the_cache_in_the_end(world, ann):
+    async def slow():
+        await world.advance_time(10)
+        return "loaded"
+
+    async with asyncio.timeout(30):
+        while await load_impatiently(ann, slow) is None:
+            pass

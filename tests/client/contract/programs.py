@@ -22,7 +22,7 @@ from tenfold.chaos.selftest.sim.runtime.loop import PROCESS
 from tenfold.client import sync
 from tenfold.client.core.sync_wrapper import Loop
 from tenfold.client.core.tasks import await_shielded
-from tenfold.client.core.user_threads import run_in_thread
+from tenfold.client.core.user_threads import ReusedThreads, UserThreads
 from tests.client.virtual_time import VirtualLoop
 
 END = object()
@@ -31,7 +31,7 @@ THREAD_POLL_S = 0.0001
 
 
 class LockstepLoop(VirtualLoop):
-    """A loop in virtual time that takes turns with the threads of `run_in_thread`."""
+    """A loop in virtual time that takes turns with the threads that run users' code."""
 
     def __init__(self):
         super().__init__()
@@ -39,13 +39,16 @@ class LockstepLoop(VirtualLoop):
         self._from_threads = deque()
         self._is_stopped = False
         self._earlier_threads = set(threading.enumerate())
+        self._threads = ReusedThreads()
+        self._threads.shutdown()  # Each call then has its own thread, so no thread is idle.
 
     def call_soon_threadsafe(self, callback, *args, context=None):
         self._from_threads.append((callback, args, context or copy_context()))
 
     def run_in_executor(self, executor, call, *args):
-        is_in_node = PROCESS.get() is not None
-        return super().run_in_executor(executor, call, *args) if is_in_node else run_in_thread(call, *args)
+        if PROCESS.get() is not None:  # in a node
+            return super().run_in_executor(executor, call, *args)
+        return asyncio.wrap_future(self._threads.submit(call, *args))
 
     def stop(self):
         self._is_stopped = True
@@ -207,7 +210,7 @@ class BlockingProgram(Program):
 
     async def call(self, function, /, *arguments, **options):
         try:
-            return await run_in_thread(partial(function, *arguments, **options))
+            return await UserThreads().run(partial(function, *arguments, **options))
         except asyncio.CancelledError:
             if not asyncio.current_task().cancelling():
                 raise InterruptedError from None

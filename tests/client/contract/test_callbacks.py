@@ -7,6 +7,8 @@ from functools import partial
 import pytest
 
 from tenfold import TenfoldError
+from tenfold.client.core.user_threads import STALL_S, THREADS_MAX
+from tests.client.contract.programs import BlockingProgram
 from tests.client.contract.table import fill_queue
 
 pytestmark = pytest.mark.long
@@ -89,3 +91,27 @@ async def test_a_callback_closes_the_client(world, caller):
     await world.advance_time(15)
     with pytest.raises(TenfoldError, match="closed"):
         await program.call(put)
+
+
+@pytest.mark.parametrize("world", [BlockingProgram], indirect=True)
+async def test_loaders_are_limited_and_may_load_other_keys(world):
+    program = await world.program()
+    client = program.client
+    await world.admin.queue.create("nothing")
+    keys = [f"key/{number}" for number in range(3 * THREADS_MAX)]
+    running, peaks = set(), []
+
+    def outer(key):
+        running.add(key)
+        peaks.append(len(running))
+        client.queue.receive("nothing", wait=0.1)
+        value = client.cache.load("queued", bytes) + client.cache.load(f"{key}/inner", lambda: key)
+        running.remove(key)
+        return value
+
+    async with asyncio.timeout(STALL_S):
+        loads = asyncio.gather(*(program.call(client.cache.load, key, partial(outer, key)) for key in keys))
+        await world.advance_time(0.05)
+        assert await program.call(client.cache.load, "queued", lambda: "+") == b"+"
+        assert await loads == [f"+{key}".encode() for key in keys]
+    assert max(peaks) == THREADS_MAX

@@ -181,8 +181,25 @@ async def test_a_loop_may_take_a_further_item_with_next(world, row):
     kept = items if program.is_blocking else aiter(items)
     loop = program.iterate(kept)
     assert [row.value(await program.next(iterator)) for iterator in (loop, kept)] == row.expected[:2]
-    del loop  # The loop fails, so the item that it took last is not processed.
+    del loop  # The loop may have failed, so the item that it took last is not processed.
+    with refused(Code.INVALID_ARGUMENT):
+        await program.next(kept)
     assert row.value(await program.next(kept)) == row.expected[1]
+
+
+async def test_a_stop_before_an_exception_does_not_end_the_next_loop(world):
+    def stop_and_fail(_):
+        records.stop()
+        raise ZeroDivisionError
+
+    program = await world.program()
+    await world.admin.stream.produce("topic", "value")
+    records = await program.create(program.client.stream.consume, "topic", group="group", idle=2)
+    with suppress(ZeroDivisionError):
+        await program.loop(records, stop_and_fail)
+    values = []
+    await program.loop(records, lambda record: values.append(record.value))
+    assert values == [b"value"]
 
 
 @pytest.mark.parametrize("form", ["loop", "handler"])

@@ -20,7 +20,7 @@ import sys
 import threading
 import time
 import uuid
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from functools import partial, update_wrapper, wraps
@@ -32,7 +32,7 @@ from tenfold.chaos.selftest.bugs.patch import Patch
 from tenfold.chaos.selftest.sim.runtime.clock import WALL_START_MS, HostClock
 from tenfold.chaos.selftest.sim.runtime.loop import Process, SimLoop
 from tenfold.chaos.selftest.workloads.user.modules import is_users_module, restoring_modules
-from tenfold.client.cache import read_through
+from tenfold.client.core.user_threads import UserThreads
 
 SANDBOX: ContextVar[Sandbox | None] = ContextVar("sandbox", default=None)
 RANDOM_FUNCTIONS = [name for name in random.__all__ if hasattr(getattr(random, name), "__self__")]
@@ -181,11 +181,10 @@ def sandbox_patches() -> Iterator[Patch]:
     yield _replace(random.Random, "seed", partial(_seed, random.Random.seed))
     for owner, name in ((os, "urandom"), (random, "_urandom")):  # `uuid4` and `secrets` use these.
         yield _replace(owner, name, lambda sandbox, size: sandbox.entropy.randbytes(size))
-    yield _replace(asyncio, "to_thread", _to_thread)
-    yield _replace(read_through, "run_in_thread", Sandbox.run_in_thread)
+    yield _replace(UserThreads, "run", lambda sandbox, _, *call: sandbox.run_in_thread(*call))
     refused = {
         "sockets": ((socket, "getaddrinfo"), (SimLoop, "getaddrinfo")),
-        "threads": ((threading.Thread, "start"), (SimLoop, "run_in_executor")),
+        "threads": ((threading.Thread, "start"), (asyncio, "to_thread"), (SimLoop, "run_in_executor")),
         "subprocesses": (
             (subprocess.Popen, "__init__"),
             (os, "fork"),
@@ -282,14 +281,6 @@ def _seed(
     original: Callable[..., None], sandbox: Sandbox, rng: random.Random, a: object = None, version: int = 2
 ) -> None:
     original(rng, sandbox.entropy.getrandbits(64) if a is None else a, version)
-
-
-def _to_thread(sandbox: Sandbox, *arguments: Any, **keywords: Any) -> Awaitable[object]:
-    """Allow the threads in which Tenfold's client accesses a file."""
-    caller = sys._getframe(2)  # of the replacement, which has called this function
-    if not caller.f_globals.get("__name__", "").startswith("tenfold.client."):
-        sandbox.refuse("threads")
-    return sandbox.run_in_thread(*arguments)
 
 
 def _refuse(action: str, sandbox: Sandbox, *arguments: Any, **keywords: Any) -> NoReturn:

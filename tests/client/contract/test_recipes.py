@@ -1,0 +1,197 @@
+"""A loop that never fails gets each item of a consumer once, or an error. A loop that fails loses no item."""
+
+import asyncio
+import threading
+from contextlib import suppress
+from itertools import islice
+
+import pytest
+
+from tenfold import InvalidArgument
+from tests.client.contract.programs import AsyncProgram, BlockingProgram
+from tests.client.contract.recipes import COMPLETE, ITEMS, STATEMENTS, STOPPING_EARLY, plain, value_of
+
+pytestmark = [pytest.mark.long, pytest.mark.parametrize("service", ["queue", "stream"])]
+blocking = pytest.mark.parametrize("world", [BlockingProgram], ids=["blocking"], indirect=True)
+asynchronous = pytest.mark.parametrize("world", [AsyncProgram], ids=["async"], indirect=True)
+
+
+def each(recipes):
+    return pytest.mark.parametrize("recipe", recipes, ids=lambda recipe: recipe.__name__)
+
+
+class Run:
+    """A program with a consumer of ITEMS. `seen` has the values that it has processed."""
+
+    @classmethod
+    async def start(cls, world, service):
+        run = cls()
+        run.world, run.service, run.seen = world, service, []
+        if service == "stream":
+            await world.admin.stream.create("items", partitions=1)
+        for item in ITEMS:
+            await (world.admin.queue.send if service == "queue" else world.admin.stream.produce)("items", item)
+        run.program = await world.program()
+        run.consumer = await run.program.create(run.consume, run.program.client)
+        return run
+
+    def consume(self, client):
+        if self.service == "queue":
+            return client.queue.consume("items", idle=2)
+        return client.stream.consume("items", group="group", idle=2)
+
+    def process(self, *items):
+        self.seen += [value_of(item) for item in items if item is not None]
+
+    def fail_at_second(self, item):
+        if value_of(item) == ITEMS[1]:
+            raise ZeroDivisionError
+        self.process(item)
+
+    async def process_rest(self):
+        await self.program.loop(self.consumer, self.process)
+
+    async def unacknowledged(self):
+        await self.program.close()
+        return [value_of(item) async for item in self.consume(self.world.admin)]
+
+
+@blocking
+@each(COMPLETE)
+async def test_a_recipe_gets_each_item_once(world, service, recipe):
+    run = await Run.start(world, service)
+    await run.program.call(recipe, run.consumer, run.process)
+    assert (run.seen, await run.unacknowledged()) == (ITEMS, [])
+
+
+@blocking
+@pytest.mark.parametrize("source", [lambda consumer: consumer, iter], ids=["consumer", "iterator"])
+@each(STOPPING_EARLY)
+async def test_after_a_recipe_that_stops_early_the_next_one_raises(world, service, recipe, source):
+    run = await Run.start(world, service)
+    items = source(run.consumer)
+    await run.program.call(recipe, items, run.process)
+    with pytest.raises(InvalidArgument, match="cannot tell whether its last item was processed"):
+        await run.program.call(recipe, items, run.process)
+    assert (run.seen, sorted(await run.unacknowledged())) == (ITEMS[:2], ITEMS[1:])
+
+
+@blocking
+async def test_a_nested_loop_raises(world, service):
+    def nest(consumer):
+        for item in consumer:
+            run.process(item, *islice(consumer, 1))
+
+    run = await Run.start(world, service)
+    with pytest.raises(InvalidArgument, match="cannot tell"):
+        await run.program.call(nest, run.consumer)
+    assert sorted(await run.unacknowledged()) == ITEMS
+
+
+@blocking
+@pytest.mark.parametrize("source", [lambda consumer: consumer, iter], ids=["consumer", "iterator"])
+@each(STATEMENTS)
+async def test_after_a_failed_statement_the_next_loop_gets_its_item(world, service, recipe, source):
+    def fail_and_retry(items):
+        with suppress(ZeroDivisionError):
+            recipe(items, run.fail_at_second)
+        plain(items, run.process)
+
+    run = await Run.start(world, service)
+    await run.program.call(fail_and_retry, source(run.consumer))
+    assert (sorted(run.seen), await run.unacknowledged()) == (ITEMS, [])
+
+
+@blocking
+@pytest.mark.parametrize("is_kept", [False, True])
+async def test_after_a_failure_inside_a_wrapper_one_loop_raises_and_the_next_gets_the_item(world, service, is_kept):
+    def fail(items):
+        results = map(run.fail_at_second, items)
+        with suppress(ZeroDivisionError):
+            list(results)
+        return results if is_kept else None
+
+    run = await Run.start(world, service)
+    _kept = await run.program.call(fail, run.consumer)
+    with pytest.raises(InvalidArgument, match="cannot tell"):
+        await run.process_rest()
+    await run.process_rest()
+    assert (sorted(run.seen), await run.unacknowledged()) == (ITEMS, [])
+
+
+# Threads and tasks
+
+
+async def run_two_workers(run, work):
+    return await asyncio.gather(run.program.call(work), run.program.call(work), return_exceptions=True)
+
+
+@blocking
+async def test_two_threads_share_a_queue_and_one_is_refused_a_stream(world, service):
+    threads = set()
+    has_failed = []
+
+    def work():
+        for item in run.consumer:
+            threads.add(threading.current_thread())
+            run.program.client.queue.receive("nothing", wait=0.2)  # The other thread asks meanwhile.
+            if service == "queue" and value_of(item) == ITEMS[3] and not has_failed:
+                has_failed.append(item)
+                return
+            run.process(item)
+
+    run = await Run.start(world, service)
+    await world.admin.queue.create("nothing")
+    errors = [str(error) for error in await run_two_workers(run, work) if error]
+    assert (sorted(run.seen), await run.unacknowledged()) == (ITEMS, [])
+    if service == "queue":
+        assert (len(threads), errors) == (2, [])
+    else:
+        assert errors == ["consumer: another thread or task is looping over it; give each its own consumer"]
+
+
+@blocking
+async def test_closing_a_consumer_ends_the_loops_of_all_threads(world, service):
+    run = await Run.start(world, service)
+    workers = asyncio.ensure_future(run_two_workers(run, lambda: plain(run.consumer, run.process)))
+    while len(run.seen) < len(ITEMS):
+        await world.advance_time(0.1)
+    async with asyncio.timeout(0.5):
+        await run.program.call(run.consumer.close)
+        await workers
+
+
+@asynchronous
+async def test_of_two_tasks_on_one_iterator_one_is_refused(world, service):
+    async def work(delay_s):
+        await asyncio.sleep(delay_s)
+        async for item in items:
+            run.process(item)
+            assert len(run.seen) <= len(ITEMS)
+            await asyncio.sleep(1)
+
+    run = await Run.start(world, service)
+    items = aiter(run.consumer)
+    first, second = await asyncio.gather(work(0), work(2.5), return_exceptions=True)
+    assert first is None and "another thread or task" in str(second)
+    assert (run.seen, await run.unacknowledged()) == (ITEMS, [])
+
+
+@asynchronous
+async def test_an_asynchronous_zip_gets_each_item_once(world, service):
+    run = await Run.start(world, service)
+    items = aiter(run.consumer)
+    for iterator in [aiter(items), aiter(items)] * len(ITEMS):
+        run.process(await anext(iterator, None))
+    assert (run.seen, await run.unacknowledged()) == (ITEMS, [])
+
+
+@asynchronous
+@pytest.mark.parametrize("source", [lambda consumer: consumer, aiter], ids=["consumer", "iterator"])
+async def test_a_second_anext_of_aiter_raises(world, service, source):
+    run = await Run.start(world, service)
+    items = source(run.consumer)
+    await anext(aiter(items))
+    with pytest.raises(InvalidArgument, match="cannot tell"):
+        await anext(aiter(items))
+    assert sorted(await run.unacknowledged()) == ITEMS
