@@ -207,7 +207,7 @@ class Cache:
         if write in ("none", "durable"):  # These modes have no prefix in the key-value store, so clear the old one.
             requested["store"] = store or ""
         changes = {name: value for name, value in requested.items() if value is not None}
-        with self._context.within(deadline_s):
+        with self._context.each_request_within(deadline_s):
             return await self._change_settings(check_database(db), changes)
 
     async def _change_settings(self, db: int, changes: Mapping[str, object]) -> Settings:

@@ -384,7 +384,8 @@ class Kv:
     ) -> int:
         """Count the keys that start with `prefix`, or those with `start <= key < end`.
 
-        The nodes do the counting, so no keys are transferred. Like `scan`, the count is not a snapshot.
+        The nodes do the counting, so no keys are transferred. Like `scan`, the count is not a snapshot, and
+        `deadline_s` limits each request.
         """
         query = ScanQuery.of(prefix, start, end)
         level = parse_consistency(consistency)
@@ -393,7 +394,7 @@ class Kv:
             ShardPager(self._context, shard, query, level, deadline_s, fence=fence)
             for shard in query.shards(self._router)
         ]
-        with self._context.within(deadline_s):
+        with self._context.each_request_within(deadline_s):
             return await fill_buffers(pagers)  # These pagers have no page size, so they only count.
 
     def watch(

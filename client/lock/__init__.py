@@ -255,7 +255,7 @@ class Lock:
     ) -> list[LockInfo]:
         """Return the locks that start with `prefix` and have a holder or a waiter, sorted by name.
 
-        The list begins at the name `start` and has at most `limit` locks.
+        The list begins at the name `start` and has at most `limit` locks. `deadline_s` limits each request.
         """
         if prefix:
             self._check_name(prefix, "prefix")
@@ -263,7 +263,7 @@ class Lock:
             self._check_name(start, "start")
         if limit is not None:
             as_int(limit, "limit", 1)
-        with self._context.within(deadline_s):
+        with self._context.each_request_within(deadline_s):
             return await list_locks(self._calls, prefix, start, limit, deadline_s)
 
     def watch(self, name: str, *, deadline_s: float | None = None) -> LockWatch:
@@ -317,7 +317,7 @@ class Lock:
         The holder is notified if it is still running. If the lock is held with a different token, the call fails with
         the code NOT_HOLDER and changes nothing.
         """
-        with self._context.within(deadline_s):
+        with self._context.each_request_within(deadline_s):
             if await self.force_release(name, token):
                 return True
             state, _ = await self._calls.get_state(name)

@@ -156,3 +156,9 @@ async def test_a_page_that_fails_halfway_skips_no_keys(cluster, client, limit):
     cluster.refuse = lambda node, sub: None
     assert scan.cursor == cursor
     assert [item.key async for item in scan] == keys[1:]
+
+
+async def test_the_deadline_of_a_count_limits_each_page(cluster, client):
+    await client.kv.batch([Put(b"%d" % number, b"") for number in range(40)])
+    cluster.delay_s = dict.fromkeys(cluster.worlds, 0.3)
+    assert await client.kv.count(deadline_s=1) == 40

@@ -70,3 +70,20 @@ async def test_a_watch_says_why_each_holder_left(client):
         await client.lock.force_release("jobs")
         changes = [await anext(watch) for _ in range(6)]
     assert [change.cause for change in changes] == ["", "", "released", "", "expired", "revoked"]
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda client, **options: client.lock.list(**options),
+        lambda client, **options: client.lock.release_token("jobs", 1, **options),
+        lambda client, **options: client.cache.configure(15, policy="lru", **options),
+    ],
+    ids=["lock.list", "lock.release_token", "cache.configure"],
+)
+async def test_the_deadline_of_some_calls_limits_each_of_their_requests(cluster, client, call):
+    await call(client)  # The first write also opens a session.
+    cluster.delay_s = dict.fromkeys(cluster.worlds, 0.6)
+    await call(client, deadline_s=1)
+    with pytest.raises(TenfoldError):
+        await call(client, deadline_s=0.5)
