@@ -65,7 +65,7 @@ async def acquire_all(
             await _Acquisition(lease, attempt, options, wait_until).run()
             actor.grants[attempt] = None  # `grants` is a dict that is used as an ordered set.
         if lease.remaining_s < lease.ttl_ms / 1000 * GRANTED_TTL_FRACTION_MIN:
-            await lease.renew(accepts_recent=True)
+            await _renew_after_wait(lease, attempts, wait_until)
         lease.check_alive()
         for attempt in attempts:
             if attempt.error is not None:
@@ -78,6 +78,23 @@ async def acquire_all(
             roll_back(lease, attempt)
         raise
     return attempts
+
+
+async def _renew_after_wait(lease: Lease, attempts: Sequence[Attempt], wait_until: float) -> None:
+    """Renew a lease whose locks were granted late. Keep trying while the caller waits, unless a lock is lost."""
+    retries = lease.context.retries(writes=False)
+    late_replies = 0
+    while not any(attempt.error for attempt in attempts):
+        renewed_at = lease.renewed_at
+        try:
+            await lease.renew(accepts_recent=True)
+            return
+        except TenfoldError as error:
+            late_replies += lease.renewed_at > renewed_at
+            may_retry = error.code is Code.DEADLINE_EXCEEDED and late_replies <= LATE_REPLIES_MAX
+            if not may_retry or lease.now() >= wait_until or lease.context.tasks.is_closing:
+                raise
+        await retries.pause()
 
 
 def _wait_deadline(lease: Lease, wait_ms: int | None) -> float:

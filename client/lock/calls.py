@@ -17,6 +17,7 @@ from tenfold.client.core.cursor import FeedPosition
 from tenfold.client.core.request import Request, RequestKind
 from tenfold.client.core.retry import error_from_reply
 from tenfold.client.core.shard_stream import follow_changes
+from tenfold.client.lock.clock import including_suspends
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.proto.gen import node_pb2
 from tenfold.proto.gen.entry_pb2 import Fence
@@ -99,6 +100,8 @@ class LockCalls:
         self._renewals = BatchedLockRequests("lock", count_max=context.limits.lock_join_max)
         self._hedges = BatchedLockRequests("lock", count_max=context.limits.lock_join_max)
         self._hedges.is_hedge = True
+        self.now = including_suspends(context.clock)
+        """Returns the time by which leases are trusted, in seconds."""
         self.dead_ends: dict[str, float] = {}
         """For each lock whose holders were lately found to wait for nothing, when that search for deadlocks began."""
 

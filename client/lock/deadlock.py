@@ -82,7 +82,7 @@ async def probe_while_waiting(calls: LockCalls, lease_id: int, attempts: Mapping
         probe = _Probe(calls, lease_id, QUERY_DEADLINE_S * slowdown)
         jitter_factor = 1 - JITTER + 2 * JITTER * context.random.random()
         await asyncio.sleep(interval_s * slowdown * jitter_factor)
-        now = context.clock.monotonic()
+        now = calls.now()
         long_waiters = [attempt for attempt in attempts.values() if _waited_s(attempt, now) >= interval_s / 2]
         slowdown = min(SLOWDOWN_MAX, slowdown * 2) if long_waiters else 1
         for attempt in long_waiters:
@@ -119,7 +119,7 @@ class _Probe:
         """
         if not attempt.actor.may_hold_locks or self._is_known_dead_end(attempt):
             return
-        started_at = self._calls.context.clock.monotonic()
+        started_at = self._calls.now()
         edges = await self._reachable_edges(attempt)
         cycle = self._shortest_cycle(edges, attempt)
         if not cycle:
@@ -146,7 +146,7 @@ class _Probe:
         """
         if attempt.is_for_semaphore or any(attempt.actor.grants_of(attempt.name)):
             return False
-        now = self._calls.context.clock.monotonic()
+        now = self._calls.now()
         age_s = now - self._calls.dead_ends.get(attempt.name, -NEVER)
         return age_s < min(self._dead_end_valid_s, _waited_s(attempt, now))
 

@@ -1,6 +1,7 @@
 """How long a holder trusts its lease, how it learns of a loss, and when renewals stop."""
 
 import asyncio
+import time
 
 import pytest
 
@@ -343,3 +344,46 @@ async def test_a_waiter_whose_lease_expires_queues_again(cluster, client, holder
     else:
         await held.release()
         assert (await waiting).tokens == {name: cluster.tokens(name)[0] for name in names}
+
+
+async def test_the_time_of_a_suspend_counts_against_the_lease(cluster, client, monkeypatch):
+    def suspend(seconds):
+        read = time.clock_gettime
+        monkeypatch.setattr(time, "clock_gettime", lambda clock: read(clock) + seconds * (clock == time.CLOCK_BOOTTIME))
+
+    held = await client.lock.acquire("jobs", ttl=3)
+    before_s = held.remaining_s
+    suspend(1)
+    assert held.remaining_s == pytest.approx(before_s - 1, abs=0.2)
+    await advance_time(5)
+    assert not held.lost
+    suspend(3)
+    assert held.lost and held.remaining_s == 0
+    await asyncio.wait_for(held.lost.wait(), 1.1)
+    again = await client.lock.acquire("jobs", ttl=3, wait=5)
+    await advance_time(10)
+    assert not again.lost
+
+
+@pytest.mark.parametrize("outage_s", [3, 12], ids=["lease survives", "lease expires"])
+@pytest.mark.parametrize("wait", ["forever", 60])
+async def test_a_waiter_outlasts_failed_renewals_after_a_late_grant(cluster, client, other, wait, outage_s):
+    first = await other.lock.acquire("jobs", ttl=120)
+    cluster.drop_replies("renew")
+    waiting = asyncio.ensure_future(client.lock.campaign("jobs", "me", ttl=9, wait=wait))
+    await advance_time(5.3)
+    await first.release()
+    await advance_time(outage_s + 0.5)
+    cluster.heal()
+    held = await waiting
+    assert held.token > first.token and (outage_s > 9 or cluster.tokens("jobs") == [held.token])
+
+
+async def test_failed_renewals_after_a_late_grant_end_with_the_wait(cluster, client, other):
+    first = await other.lock.acquire("jobs", ttl=120)
+    cluster.drop_replies("renew")
+    waiting = asyncio.ensure_future(outcome_code(client.lock.acquire("jobs", ttl=9, wait=6)))
+    await advance_time(5.3)
+    await first.release()
+    assert await waiting is Code.DEADLINE_EXCEEDED
+    await cluster.wait_until(lambda: not cluster.tokens("jobs"), "the lock is released")
