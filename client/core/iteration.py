@@ -3,8 +3,8 @@
 A generator that has raised, or was cancelled, reports the end of its items from then on. `Iteration` raises instead.
 It also applies `deadline_s` to each request, and ends its wait when the client closes.
 
-A consumer's generator counts an item as processed when it is resumed. It cannot know whether the same loop went on, or
-whether that loop failed and another one began. `Deliveries` therefore gives each loop a `DeliveryLoop` of its own. If a
+A consumer's generator counts an item as processed when it is resumed. It cannot know if the same loop continued, or
+if that loop failed and another one began. `Deliveries` therefore gives each loop a `DeliveryLoop` of its own. If a
 loop ends while it holds an item, the generator is *abandoned*: it is closed, which releases the item, and replaced.
 
 The next loop then gets that item again. This is expected after a `for` statement was left. In any other case the item

@@ -86,6 +86,8 @@ class ProgramLoop:
 
 def begins_statement(frame: FrameType) -> bool:
     """Return whether a frame is getting the iterator of a `for` statement or of a comprehension."""
+    while frame.f_code.co_name == "__aiter__" and frame.f_back is not None:  # A proxy passes the call on.
+        frame = frame.f_back
     return _instruction(frame) in ("GET_ITER", "GET_AITER")
 
 

@@ -195,3 +195,17 @@ async def test_a_second_anext_of_aiter_raises(world, service, source):
     with pytest.raises(InvalidArgument, match="cannot tell"):
         await anext(aiter(items))
     assert sorted(await run.unacknowledged()) == ITEMS
+
+
+@asynchronous
+async def test_after_a_failed_loop_over_a_proxy_the_next_loop_gets_its_item(world, service):
+    class Proxy:
+        def __aiter__(self):
+            return aiter(items)
+
+    run = await Run.start(world, service)
+    items = aiter(run.consumer)
+    with suppress(ZeroDivisionError):
+        await run.program.loop(Proxy(), run.fail_at_second)
+    await run.program.loop(Proxy(), run.process)
+    assert sorted(run.seen) == ITEMS

@@ -415,4 +415,6 @@ async def test_a_failed_batch_is_delivered_again_even_if_a_traceback_keeps_its_l
     batches = client.stream.consume("t", group="g", idle=1).batches(1)
     first_loop = aiter(batches)
     assert [(await anext(first_loop))[0].offset for _ in range(2)] == [0, 1]
+    with pytest.raises(InvalidArgument, match="cannot tell"):  # The first loop may also have processed its batch.
+        await anext(aiter(batches))
     assert [record.offset async for (record,) in batches] == [1, 2]
