@@ -164,11 +164,11 @@ async def test_closing_a_consumer_ends_the_loops_of_all_threads(world, service):
 @asynchronous
 async def test_of_two_tasks_on_one_iterator_one_is_refused(world, service):
     async def work(delay_s):
-        await asyncio.sleep(delay_s)
+        await world.advance_time(delay_s)
         async for item in items:
             run.process(item)
             assert len(run.seen) <= len(ITEMS)
-            await asyncio.sleep(1)
+            await world.advance_time(1)
 
     run = await Run.start(world, service)
     items = aiter(run.consumer)
