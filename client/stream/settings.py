@@ -26,10 +26,11 @@ def apply_settings(
         settings.compacted = bool(compacted)
 
 
-def encode_for_partitions(settings: StreamSettings) -> bytes:
+def encode_for_partitions(settings: StreamSettings, partition_count: int) -> bytes:
     """Encode the copy of the settings that each partition keeps. It omits the list of Kinesis shards, which is long."""
     copy = StreamSettings()
     copy.CopyFrom(settings)
+    copy.partition_count = partition_count
     if copy.kinesis.shards:
         copy.kinesis.ClearField("shards")
     return copy.SerializeToString()

@@ -309,7 +309,7 @@ class Topics:
 
     async def _add_partitions(self, topic: str, added: range, settings: StreamSettings) -> int:
         """Create the partitions in `added`, and return the count to commit: the new total or KEEP_PARTITION_COUNT."""
-        op = StreamOp(kind=StreamOp.PARTITION, topic=topic, data=encode_for_partitions(settings))
+        op = StreamOp(kind=StreamOp.PARTITION, topic=topic, data=encode_for_partitions(settings, added.stop))
         await self._run_in_partitions(op, added)
         return added.stop if added else KEEP_PARTITION_COUNT
 
@@ -338,9 +338,8 @@ class Topics:
                 raise invalid("partitions", f"topic {topic!r} already has {result.partition_count}, and cannot shrink")
             raise _fixed_count_error(topic, result.partition_count)
         # A partition ignores settings that are older than those that it has.
-        op = StreamOp(
-            kind=StreamOp.PARTITION, topic=topic, data=encode_for_partitions(settings), number=result.settings_version
-        )
+        data = encode_for_partitions(settings, result.partition_count)
+        op = StreamOp(kind=StreamOp.PARTITION, topic=topic, data=data, number=result.settings_version)
         await self._run_in_partitions(op, range(result.partition_count))
         return True
 

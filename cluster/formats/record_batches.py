@@ -135,6 +135,11 @@ def partition_name(topic: str, partition: int) -> bytes:
     return b"%s-%d" % (topic.encode(), partition)
 
 
+def partition_of_key(key: bytes, partitions: int) -> int:
+    """Return the partition for a record's key, as Kafka's default partitioner chooses it."""
+    return murmur2(key) % partitions
+
+
 def parse_partition_name(name: bytes) -> tuple[str, int]:
     """Return the topic and the partition number in the result of `partition_name`."""
     topic, _, partition = name.decode().rpartition("-")

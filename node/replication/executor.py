@@ -80,6 +80,7 @@ class LeaderExecutor:
         if to_run:
             commands = [proposal.command for proposal in to_run]
             bytes_max = self._limits.entry_bytes_max * 7 // 8  # Leave a margin for the rest of the entry.
+            machine.view_of = self._state.view
             results, delta = machine.run(commands, self._state.view(service), payload.time_ms, deadline, bytes_max)
 
         # The machine runs the commands in order and may stop early, so only the first ones have a result.

@@ -426,7 +426,7 @@ class BlobNotice(_message.Message):
     topic: _builtins.str
     """a stream topic"""
     partitions: _builtins.int
-    """the topic's number of partitions"""
+    """the topic's number of partitions when the rule was set"""
     prefix: _builtins.str
     suffix: _builtins.str
     arn: _builtins.str

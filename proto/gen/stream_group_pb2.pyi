@@ -68,10 +68,13 @@ class GroupOp(_message.Message):
     TOPICS_FIELD_NUMBER: _builtins.int
     PARTS_FIELD_NUMBER: _builtins.int
     ROWS_FIELD_NUMBER: _builtins.int
+    HOPS_FIELD_NUMBER: _builtins.int
     kind: Global___GroupOp.Kind.ValueType
     member: _builtins.str
     silent_ms: _builtins.int
     """the session timeout"""
+    hops: _builtins.int
+    """APPEND: how often a partition has forwarded the records to another"""
     @_builtins.property
     def topics(self) -> _containers.RepeatedCompositeFieldContainer[Global___GroupTopic]: ...
     @_builtins.property
@@ -87,10 +90,11 @@ class GroupOp(_message.Message):
         topics: _abc.Iterable[Global___GroupTopic] | None = ...,
         parts: _abc.Iterable[Global___GroupPart] | None = ...,
         rows: _abc.Iterable[Global___GroupRow] | None = ...,
+        hops: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "member", b"member", "parts", b"parts", "rows", b"rows", "silent_ms", b"silent_ms", "topics", b"topics"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["hops", b"hops", "kind", b"kind", "member", b"member", "parts", b"parts", "rows", b"rows", "silent_ms", b"silent_ms", "topics", b"topics"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -268,6 +268,7 @@ class StreamSettings(_message.Message):
     CONFIGS_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
     KINESIS_FIELD_NUMBER: _builtins.int
+    PARTITION_COUNT_FIELD_NUMBER: _builtins.int
     kept_ms: _builtins.int
     """retention in shard time since the append; 0 means no limit"""
     kept_bytes: _builtins.int
@@ -276,6 +277,8 @@ class StreamSettings(_message.Message):
     """only the newest record of each key is kept"""
     incarnation: _builtins.int
     """A random number that is chosen when the topic is created. Kafka's topic id is a hash of it and the name."""
+    partition_count: _builtins.int
+    """Only in a partition's copy: the topic's number of partitions. 0 if a release up to 0.10.0 has set them."""
     @_builtins.property
     def configs(self) -> _containers.RepeatedCompositeFieldContainer[Global___StreamConfig]:
         """The topic configs that a Kafka client has set, sorted by name. The fields above decide retention, because older
@@ -293,10 +296,11 @@ class StreamSettings(_message.Message):
         configs: _abc.Iterable[Global___StreamConfig] | None = ...,
         incarnation: _builtins.int = ...,
         kinesis: Global___KinesisSettings | None = ...,
+        partition_count: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["kinesis", b"kinesis"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["compacted", b"compacted", "configs", b"configs", "incarnation", b"incarnation", "kept_bytes", b"kept_bytes", "kept_ms", b"kept_ms", "kinesis", b"kinesis"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compacted", b"compacted", "configs", b"configs", "incarnation", b"incarnation", "kept_bytes", b"kept_bytes", "kept_ms", b"kept_ms", "kinesis", b"kinesis", "partition_count", b"partition_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -18,7 +18,7 @@ from time import gmtime, strftime
 from typing import Any
 from urllib.parse import quote_plus
 
-from tenfold.cluster.formats.record_batches import murmur2, partition_name
+from tenfold.cluster.formats.record_batches import partition_name, partition_of_key
 from tenfold.node.engines.blob.requests import OpContext
 from tenfold.proto.gen.blob_pb2 import BlobNotice, BlobObject, BlobSettings
 from tenfold.proto.gen.fanout_pb2 import FanoutEvent, FanoutOp
@@ -101,6 +101,7 @@ def _delivery_op(rule: BlobNotice, key: str, message: JsonObject, now_ms: int, d
     """Return the operation that sends the message to the rule's destination.
 
     In a stream, `key` is the record's key and selects its partition, so all events of one object share a partition.
+    If the rule's number of partitions is outdated, that partition forwards the record (see stream/delivery.py).
     """
     body = json.dumps(message).encode()
     if rule.sns_topic:
@@ -111,7 +112,7 @@ def _delivery_op(rule: BlobNotice, key: str, message: JsonObject, now_ms: int, d
         about = json.dumps({"queue": rule.queue, "hashed": 1}).encode()  # see protocols/sqs/message.py
         send = QueueOp(queue=rule.queue, body=body, about=about, delay_ms=delay_ms or QUEUE_DEFAULT_DELAY)
         return TxnOp(layer="queue", key=rule.queue.encode(), body=send.SerializeToString())
-    partition = murmur2(key.encode()) % max(1, rule.partitions)
+    partition = partition_of_key(key.encode(), max(1, rule.partitions))
     # An APPEND carries the record's key in `name`, and its timestamp in `number`.
     row = GroupRow(name=key.encode(), value=body, topic=rule.topic, partition=partition, number=now_ms)
     append = GroupOp(kind=GroupOp.APPEND, rows=[row])

@@ -14,7 +14,7 @@ from typing import Protocol
 
 import apsw
 
-from tenfold.cluster.ports import Clock, Random
+from tenfold.cluster.ports import Clock, Random, ReadView
 from tenfold.node.engines.database.pages import PageStore, ReaderPageStore
 from tenfold.node.engines.database.vfs import connect
 from tenfold.proto.gen.txn_pb2 import Txn, TxnAnswer, TxnQuery, TxnResult
@@ -26,12 +26,15 @@ STEPS_PER_CLOCK_CHECK = 50_000
 class Application(Protocol):
     """The code that `SqlMachine` runs over its database. On a node this is `two_phase_commit.Participant`.
 
-    Invariant: its methods touch nothing but their database, so a transaction that failed can be run again. Only the
+    Invariant: its methods change nothing but their database, so a transaction that failed can be run again. Only the
     leader runs operations and nothing is replayed, so they may use time and randomness.
 
-    The leader sets the five attributes before each transaction, and operations add to the last three.
+    `view_of` is set once. The leader sets the other attributes before each transaction, and operations add to the last
+    three.
     """
 
+    view_of: Callable[[str], ReadView]
+    """Returns the applied state of another state machine of the shard."""
     batch_number: int
     """Identifies the current batch. Unlike `commit`, it also grows after a batch that wrote nothing."""
     commit: int

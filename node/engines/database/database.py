@@ -21,6 +21,7 @@ import apsw
 import structlog
 
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.ports import ReadView
 from tenfold.node import engines
 from tenfold.node.engines.database.batched_migrations import BatchedMigration
 from tenfold.node.engines.database.migrations import CREATE_VERSION_TABLE, list_tables, migrate
@@ -110,6 +111,8 @@ class Database:
         """The store names and keys from which a caller has taken what was available."""
         self.puts: list[tuple[str, bytes, bytes]] = []
         """Commands for the shard's other state machines, as (service, key, body). They go into the same log entry."""
+        self.view_of: Callable[[str], ReadView]
+        """Returns the applied state of one of those state machines. `SqlMachine` sets this."""
         self.written_bytes = 0
         """The bytes of large rows written since the last dry run began. Stores add theirs."""
         self.outbox_reader = OutboxReader(self.sql)

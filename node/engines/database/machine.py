@@ -69,6 +69,8 @@ class SqlMachine:
         """Sees each query first. It answers with a future, or returns None to leave the query to the database."""
         self.puts: list[tuple[str, bytes, bytes]] = []
         """Commands of the last batch for other state machines. They are applied after its delta."""
+        self.view_of: Callable[[str], ReadView]
+        """Returns the applied state of one of those state machines. The replica's executor sets this."""
         self._create_application = create_application
         self._clock = clock
         self._random = random
@@ -90,7 +92,9 @@ class SqlMachine:
         """The monotonic time at which `_last_shard_time_ms` was recorded."""
 
     def _connect(self, pages: PageStore) -> Connection:
-        return Connection(self._create_application, pages, self._clock, self._random)
+        connection = Connection(self._create_application, pages, self._clock, self._random)
+        connection.application.view_of = lambda service: self.view_of(service)
+        return connection
 
     def _applied_pages(self, view: ReadView) -> AppliedPages:
         """Return the pages of the applied state. The object is created on first use and then cached."""

@@ -19,6 +19,7 @@ import msgspec
 
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.node.engines.database.base import BaseStore, CallContext
+from tenfold.node.engines.database.discards import record_discard
 from tenfold.node.engines.fanout.notifications import SEQUENCE_DIGITS, Topic, copy_event
 from tenfold.node.engines.queue.deduplication import DEDUPLICATION_WINDOW_MS, EXPIRED_ROWS_PER_SEND
 from tenfold.node.engines.queue.timing import lowest_id_at
@@ -68,10 +69,12 @@ class Store(BaseStore[FanoutOp, FanoutQuery]):
         return FanoutResult(published=[self._publish_message(message, call) for message in op.messages])
 
     def event(self, op: FanoutOp, call: CallContext) -> FanoutResult:
-        """Publish an event from another shard's outbox to the current subscribers. A deleted topic has none."""
+        """Publish an event from another shard's outbox to the current subscribers, unless the topic is deleted."""
         if description := self.answer(FanoutQuery(), call).description:
             for copy in copy_event(op.event, msgspec.json.decode(description, type=Topic)):
                 call.database.enqueue_outbox(_build_delivery(copy, sequence_number=0))
+        else:
+            record_discard(call.database.sql, f"SNS topic {call.key.decode(errors='replace')}", call.now_ms)
         return FanoutResult()
 
     def _publish_message(self, message: FanoutMessage, call: CallContext) -> FanoutResult.Published:

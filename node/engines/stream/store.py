@@ -25,11 +25,22 @@ from typing import NamedTuple
 import xxhash
 
 from tenfold.cluster.errors import invalid
-from tenfold.cluster.formats.record_batches import pack, validate_topic_name
+from tenfold.cluster.formats.record_batches import pack, partition_name, validate_topic_name
 from tenfold.node.engines.database.base import BaseStore, CallContext
 from tenfold.node.engines.database.batched_migrations import BatchedMigration
-from tenfold.proto.gen.stream_group_pb2 import GroupAnswer, GroupOp, GroupPart, GroupQuery, GroupResult, GroupTopic
+from tenfold.node.engines.database.discards import record_discard
+from tenfold.node.engines.stream.delivery import choose_partition
+from tenfold.proto.gen.stream_group_pb2 import (
+    GroupAnswer,
+    GroupOp,
+    GroupPart,
+    GroupQuery,
+    GroupResult,
+    GroupRow,
+    GroupTopic,
+)
 from tenfold.proto.gen.stream_pb2 import StreamCommand, StreamOp
+from tenfold.proto.gen.txn_pb2 import TxnOp
 
 GROUP_NAME_BYTES_MAX = 249
 DELETE_STEP_ROWS = 1000
@@ -265,12 +276,15 @@ number INTEGER, news INTEGER,
         return bool(self._sql("SELECT changes()").fetchone()[0])
 
     def append(self, op: GroupOp, call: CallContext) -> GroupResult:
-        """Append `op.rows` as records to their topics. Records for a dropped topic are discarded.
+        """Append `op.rows` as records to their topics.
 
         This belongs to no group. Other services send it through their transactional outbox, to publish a record
-        exactly once as part of their own commit.
+        exactly once as part of their own commit. Such a record is forwarded if its key now belongs to another
+        partition, and is counted as discarded if its topic does not exist.
         """
         for row in op.rows:
+            if call.database.must_apply and _redirect_record(row, op.hops, call):
+                continue
             time_ms = row.number  # This operation carries the record's timestamp in `number`, and its key in `name`.
             headers = ()
             batch = pack([(time_ms, row.name, row.value, headers)])
@@ -333,6 +347,20 @@ def _quota(subscription: GroupTopic, member: str, members: Sequence[str]) -> int
     quota, remainder = divmod(subscription.partitions, len(members))
     gets_extra_partition = ranked.index(member) < remainder
     return (quota + 1) if gets_extra_partition else quota
+
+
+def _redirect_record(record: GroupRow, hops: int, call: CallContext) -> bool:
+    """Forward or discard a delivered record unless it has reached the right partition. Return whether it has not."""
+    partition = choose_partition(record, hops, call.database.view_of("stream"))
+    if partition == record.partition:
+        return False
+    if partition is None:
+        record_discard(call.database.sql, f"topic {record.topic}", call.now_ms)
+    else:
+        record.partition = partition
+        body = GroupOp(kind=GroupOp.APPEND, rows=[record], hops=hops + 1).SerializeToString()
+        call.database.enqueue_outbox(TxnOp(layer="stream", key=partition_name(record.topic, partition), body=body))
+    return True
 
 
 def _apply_in_same_entry(name: bytes, op: StreamOp, call: CallContext) -> None:

@@ -130,6 +130,8 @@ class LeaderExecutedMachine(StateMachine, Protocol):
 
     puts: Sequence[tuple[str, bytes, bytes]]
     """What the last `run` wants written to other services, as (service, key, command body)."""
+    view_of: Callable[[str], ReadView]
+    """Returns the applied state of another service of the shard. It is set before `run`."""
 
     @property
     def pending_bytes(self) -> int:
