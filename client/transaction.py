@@ -9,6 +9,7 @@ written to the shard's *outbox* and delivered after the commit.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from hashlib import sha256
 from types import TracebackType
 from typing import Any, NamedTuple, Self
@@ -16,12 +17,13 @@ from typing import Any, NamedTuple, Self
 from tenfold.client.core.arguments import as_bytes, as_int, as_text
 from tenfold.client.core.sync_wrapper import SyncWrapper, blocking
 from tenfold.client.items import CHECK, Items, SyncTable, Table, with_reserved_word_hint
-from tenfold.client.queue import Message, ack_op, delete_key_op, put_op
-from tenfold.client.queue import op as queue_op
+from tenfold.client.queue import Message, Queue, ack_op, delete_key_op, put_op
 from tenfold.client.queue.arguments import PRIORITY_MAX, optional_ms
+from tenfold.client.queue.sender import OutgoingMessage
+from tenfold.client.txn.requests import SHARD_OF_KEY
 from tenfold.cluster.errors import TenfoldError, invalid
 from tenfold.proto.gen.items_pb2 import ItemOp
-from tenfold.proto.gen.queue_pb2 import QueueOp, QueueOpResult
+from tenfold.proto.gen.queue_pb2 import QueueOpResult
 from tenfold.proto.gen.txn_pb2 import TxnOp
 
 IMPOSSIBLE_VERSION = 2**64 - 1
@@ -44,6 +46,8 @@ class BufferedOp(NamedTuple):
     op: TxnOp
     has_indexes: bool
     """Whether it writes to a table with secondary indexes."""
+    message: OutgoingMessage | None = None
+    """The message of a send. `op` is then for the first partition, and the commit chooses the actual one."""
 
 
 class Transaction:
@@ -69,8 +73,11 @@ class Transaction:
     only once.
     """
 
-    def __init__(self, items: Items, token: str | bytes = b"", deadline_s: float | None = None) -> None:
+    def __init__(
+        self, items: Items, token: str | bytes = b"", deadline_s: float | None = None, *, queue: Queue | None = None
+    ) -> None:
         self._items = items
+        self._sender = (queue or Queue(items.transactions))._sender
         self._deadline_s = deadline_s
         # Hashing gives every token the same length.
         self._token = sha256(b"transaction\0" + as_bytes(token, "token")).digest() if token else b""
@@ -109,8 +116,8 @@ class Transaction:
         group = as_text(group, "group")
         queue_name = as_text(queue, "queue")
         body = as_bytes(body, "body")
-        send = queue_op(QueueOp.SEND, queue_name, body=body, priority=priority, delay_ms=delay_ms, group=group)
-        self._buffer(f"queue {queue!r}", send)
+        message = OutgoingMessage(queue_name, body, priority, delay_ms, group)
+        self._buffer(f"queue {queue!r}", message.to_unrouted_op(), message=message)
 
     async def ack(self, message: Message) -> None:
         """Acknowledge a received message when the transaction commits.
@@ -121,7 +128,9 @@ class Transaction:
 
     done = ack  # a deprecated alias from the first release
 
-    def _buffer(self, target: str, op: TxnOp, has_indexes: bool = False) -> None:
+    def _buffer(
+        self, target: str, op: TxnOp, has_indexes: bool = False, message: OutgoingMessage | None = None
+    ) -> None:
         """Add an operation to the transaction. Raises InvalidArgument if the transaction has ended.
 
         `target` names the operation's table, key or queue for error messages. `has_indexes` says that it writes to a
@@ -130,7 +139,7 @@ class Transaction:
         """
         if self._ended:
             raise invalid("transaction", "already ended; use it only inside its `with` block")
-        buffered = BufferedOp(target, op, has_indexes)
+        buffered = BufferedOp(target, op, has_indexes, message)
         if op.layer == "items":
             item_op = ItemOp.FromString(op.body)
             address = ItemAddress(item_op.table, op.key, item_op.sort)
@@ -166,21 +175,34 @@ class Transaction:
             results = await self._commit(buffered_ops)
             self._deliver_outboxes(buffered_ops, results)
 
-    async def _commit(self, buffered_ops: list[BufferedOp]) -> list[bytes]:
+    async def _commit(self, buffered_ops: list[BufferedOp]) -> Sequence[bytes]:
         """Commit the operations and return their results. If one is rejected, the error names its `target`."""
         ops = [buffered.op for buffered in buffered_ops]
         fingerprint = _fingerprint(ops) if self._token else b""
         # The second phase of the commit may be deferred if only items are involved, because a reader that finds a
         # prepared write of an item asks for the transaction's outcome and applies it.
         defer_second_phase = all(op.layer == "items" for op in ops)
-        try:
-            return await self._items.transactions.run(
-                *ops,
+        transactions = self._items.transactions
+        has_messages = any(buffered.message for buffered in buffered_ops)
+        # A repetition must find its token, whichever partitions it chooses for the messages.
+        primary = max(transactions.shard_of(op.key) for op in ops) if self._token and has_messages else SHARD_OF_KEY
+
+        async def run(routed_ops: Sequence[TxnOp]) -> Sequence[bytes]:
+            return await transactions.run(
+                *routed_ops,
                 token=self._token,
                 fingerprint=fingerprint,  # Stored with the token, so that its reuse for other keys is detected.
                 deadline_s=self._deadline_s,
                 unhurried=defer_second_phase,  # `unhurried` lets the call return before the commit's second phase.
+                primary=primary,
             )
+
+        try:
+            if not has_messages:
+                return await run(ops)
+            writes = [buffered.message or buffered.op for buffered in buffered_ops]
+            with transactions.context.within(self._deadline_s):
+                return await self._sender.commit(writes, run, self._deadline_s)
         except TenfoldError as error:
             rejection = with_reserved_word_hint(error)
             position = rejection.details.get("failed")  # the position of the rejected operation, if there is one
@@ -189,7 +211,7 @@ class Transaction:
             message = f"{buffered_ops[position].target}: {rejection.message}"
             raise TenfoldError(rejection.code, message, **rejection.details) from None
 
-    def _deliver_outboxes(self, buffered_ops: list[BufferedOp], results: list[bytes]) -> None:
+    def _deliver_outboxes(self, buffered_ops: list[BufferedOp], results: Sequence[bytes]) -> None:
         """Start delivering the index updates and messages that the transaction left in its shards' outboxes."""
         transactions = self._items.transactions
         for buffered, result in zip(buffered_ops, results, strict=True):

@@ -18,6 +18,8 @@ from dataclasses import dataclass, field, fields
 
 KIB = 1024
 MIB = 1024 * KIB
+PREPARED_OPS_MAX = 256
+"""The operations of a cross-shard transaction in one shard other than its primary."""
 
 
 def limit(default: int, low: int, high: int) -> int:

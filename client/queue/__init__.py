@@ -27,7 +27,6 @@ from tenfold.client.old_names import add_old_names
 from tenfold.client.queue.arguments import (
     DEFAULT_VISIBILITY_S,
     PRIORITY_MAX,
-    USE_QUEUE_SETTING,
     optional_ms,
     queue_name,
     resolve_dedup_id,
@@ -451,16 +450,22 @@ class Queue(StoreClient[QueueOp, QueueOpResult, QueueQuery, QueueStates]):
         if put is None and send is None:
             result = await self._requests.run_one(ack_op(message), deadline_s)
             return result.found  # Whether the receipt was current.
-        writes = [write_key_op(key, value) for key, value in (put or {}).items()]
-        for queue, body in (send or {}).items():
-            writes.append(send_op(queue_name(queue), as_bytes(body, "body"), delay_ms=USE_QUEUE_SETTING))
+        puts = [write_key_op(key, value) for key, value in (put or {}).items()]
+        sends = [OutgoingMessage(queue_name(queue), as_bytes(body, "body")) for queue, body in (send or {}).items()]
         acknowledgement = ack_op(message, require_current=True)
-        for write in writes:
-            if self._transactions.shard_of(write.key) != self._transactions.shard_of(acknowledgement.key):
-                problem = f"{write.key.decode(errors='replace')!r} and queue {message.queue!r} are in different shards"
+        shard_of = self._transactions.shard_of
+        queue_shards = shard_of(message.queue.encode()), shard_of(acknowledgement.key)  # They differ for a partition.
+        for key in (*(write.key for write in puts), *(outgoing.queue.encode() for outgoing in sends)):
+            if shard_of(key) not in queue_shards:
+                problem = f"{key.decode(errors='replace')!r} and queue {message.queue!r} are in different shards"
                 raise TenfoldError(Code.CROSS_SHARD, f"{problem}; give them the same hash tag in {{braces}}")
+
+        async def run(ops: Sequence[TxnOp]) -> Sequence[bytes]:
+            self._check_keys(*ops)
+            return await self._transactions.run(*ops, deadline_s=deadline_s)
+
         try:
-            await self.run(acknowledgement, *writes, deadline_s=deadline_s)
+            await self._sender.commit([acknowledgement, *puts, *sends], run, deadline_s)
         except TenfoldError as error:
             ack_was_rejected = error.details.get("failed") == 0  # It is the first operation.
             if error.code is Code.CONDITION_FAILED and ack_was_rejected:

@@ -17,6 +17,7 @@ from itertools import count
 from typing import Literal, NamedTuple
 
 from tenfold.client.txn import Transactions
+from tenfold.cluster.formats.queue_partitions import key_for_affinity, routing_keys
 from tenfold.cluster.ring.ring import shard_of
 
 CACHED_QUEUES_MAX = 10_000
@@ -77,8 +78,7 @@ class PartitionRouter:
 
         A `partitions` of 0 counts as 1.
         """
-        name = queue.encode()
-        return name, *(b"{%d}%s" % (tag, name) for tag in self.compute_tags(queue, partitions))
+        return routing_keys(queue, self.compute_tags(queue, partitions))
 
     def compute_tags(self, queue: str, partitions: int) -> Sequence[int]:
         """Return the hash tags of the partitions after the first.
@@ -137,5 +137,4 @@ class PartitionRouter:
             return _route_to_first_partition(queue, 1)
         if not affinity:
             return Route(queue, self.next_key(queue, "send"), len(keys))
-        partition = shard_of(affinity.encode(), len(keys)) - 1  # The hash function counts from 1.
-        return Route(queue, keys[partition], len(keys))
+        return Route(queue, key_for_affinity(keys, affinity), len(keys))

@@ -1,9 +1,15 @@
-"""Sends messages for `Queue.send`. A message without options joins a batch, and any other is sent alone."""
+"""Sends messages to the right partition of their queue.
+
+For `Queue.send`, a message without options joins a batch, and any other is sent alone. The messages of a transaction or
+of an acknowledgement are committed together with its other operations.
+"""
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
+from typing import cast
 
 from tenfold.client.core.request import raise_if_error
 from tenfold.client.queue.arguments import USE_QUEUE_SETTING
@@ -13,7 +19,8 @@ from tenfold.client.queue.partitions import PartitionRouter, Route
 from tenfold.client.queue.requests import QueueRequests
 from tenfold.client.txn import Transactions
 from tenfold.cluster.errors import Code, TenfoldError
-from tenfold.proto.gen.queue_pb2 import QueueOp
+from tenfold.cluster.limits import PREPARED_OPS_MAX
+from tenfold.proto.gen.queue_pb2 import QueueOp, QueueOpResult
 from tenfold.proto.gen.txn_pb2 import TxnOp
 
 REROUTE_TIMEOUT_S = 2.0
@@ -22,7 +29,7 @@ REROUTE_TIMEOUT_S = 2.0
 
 @dataclass(slots=True)
 class OutgoingMessage:
-    """The validated arguments of `Queue.send`."""
+    """The validated arguments of a send."""
 
     queue: str
     body: bytes
@@ -35,6 +42,10 @@ class OutgoingMessage:
     def affinity(self) -> str:
         """The text whose hash selects the partition, or an empty string if any partition will do."""
         return self.group or self.dedup_id
+
+    def to_unrouted_op(self) -> TxnOp:
+        """Build the operation that sends this message to the first partition, however many the queue has."""
+        return self.to_op(Route(self.queue, self.queue.encode(), 0))
 
     def to_op(self, route: Route) -> TxnOp:
         """Build the operation that sends this message to the partition of `route`."""
@@ -52,7 +63,7 @@ class OutgoingMessage:
 
 
 class Sender:
-    """Routes messages to partitions and sends them. Its methods return the ID of the message."""
+    """Routes messages to partitions and sends them. The methods for a single message return its ID."""
 
     def __init__(self, transactions: Transactions, requests: QueueRequests, router: PartitionRouter) -> None:
         self._transactions = transactions
@@ -103,3 +114,55 @@ class Sender:
             retries = retries or self._transactions.context.retries()
             await retries.pause()
             route = self._router.route(message.queue, message.affinity)
+
+    async def commit(
+        self,
+        writes: Sequence[TxnOp | OutgoingMessage],
+        run: Callable[[Sequence[TxnOp]], Awaitable[Sequence[bytes]]],
+        deadline_s: float | None,
+    ) -> Sequence[bytes]:
+        """Route the messages among `writes`, have `run` commit all operations atomically, and return their results.
+
+        If a queue's number of partitions was outdated, nothing has been applied, and this is repeated. On return, the
+        messages that have a group are in their queues, so that the group's next message cannot overtake them.
+        """
+        messages = {position: write for position, write in enumerate(writes) if isinstance(write, OutgoingMessage)}
+        now = asyncio.get_running_loop().time
+        give_up_at = now() + REROUTE_TIMEOUT_S
+        retries = None
+        while True:
+            ops = [self._to_op(write, may_spread=len(writes) <= PREPARED_OPS_MAX) for write in writes]
+            try:
+                results = await run(ops)
+                break
+            except TenfoldError as error:
+                position = error.details.get("failed")
+                was_misrouted = error.code is Code.CONDITION_FAILED and position in messages
+                if not was_misrouted or (retries is not None and now() > give_up_at):
+                    raise
+            queue = messages[cast(int, position)].queue
+            if queue in self._router:  # Otherwise the number was only a guess.
+                retries = retries or self._transactions.context.retries()
+                await retries.pause()
+            await self._requests.refresh_partitions(queue, deadline_s)
+        for position, message in messages.items():
+            if results[position]:  # A repeated transaction has no results.
+                self._router.observe(message.queue, QueueOpResult.FromString(results[position]).partitions)
+            if message.group:
+                await self._transactions.wait_until_resolved(self._transactions.shard_of(ops[position].key))
+        return results
+
+    def _to_op(self, write: TxnOp | OutgoingMessage, *, may_spread: bool) -> TxnOp:
+        """Return the operation for a part of a transaction.
+
+        Without `may_spread`, a message that any partition may take goes to the first. That lets a transaction that is
+        too large for two-phase commit stay in one shard.
+        """
+        if isinstance(write, TxnOp):
+            return write
+        if not write.affinity and not may_spread:
+            return write.to_unrouted_op()
+        route = self._router.route(write.queue, write.affinity)
+        if write.affinity and not route.partitions:
+            route = route._replace(partitions=1)  # Most queues have one, so this guess usually saves a lookup.
+        return write.to_op(route)

@@ -79,6 +79,8 @@ class Plan:
     """When to give up, on the client's monotonic clock."""
     delay_resolution: bool
     """Whether the participants may learn of the commit later, together with other requests."""
+    is_primary_fixed: bool
+    """Whether the caller has named the primary, which may then have had other operations under the same token."""
 
     def ops_of(self, shard: int) -> list[TxnOp]:
         """Return the operations that belong to `shard`."""
@@ -120,6 +122,7 @@ class Coordinator:
         deadline_s: float | None = None,
         unhurried: bool = False,
         said: bytes = b"",
+        primary: int = SHARD_OF_KEY,
     ) -> list[bytes]:
         """Commit `ops` atomically, with two-phase commit if they span shards, and return their results in order.
 
@@ -130,6 +133,9 @@ class Coordinator:
         token. If the token was already committed, nothing is applied again, and only the results of the primary shard
         are returned. If it was committed with a different fingerprint, the call raises InvalidArgument.
 
+        The primary stores the token. A caller whose repetition may be routed differently therefore names the
+        `primary`, and then gets no earlier results. Operations in higher shards must not need locks.
+
         If an operation is rejected, nothing is applied and `error.details["failed"]` is its position in `ops`.
 
         `said` is the old name of `fingerprint`.
@@ -139,8 +145,15 @@ class Coordinator:
         try:
             deadline = self.deadline(deadline_s)
             positions = self._group_by_shard(ops, shard)
-            *participants, primary = positions.keys()
-            plan = Plan(ops, positions, participants, primary, token, fingerprint, deadline, unhurried)
+            is_primary_fixed = primary != SHARD_OF_KEY
+            if is_primary_fixed:
+                participants = [participant for participant in positions if participant != primary]
+                positions.setdefault(primary, [])
+            else:
+                *participants, primary = positions.keys()
+            plan = Plan(
+                ops, positions, participants, primary, token, fingerprint, deadline, unhurried, is_primary_fixed
+            )
             self.counts["transactions"] += 1
             results = await self._attempt(plan, wait_for_locks=False)
             while results is None:
@@ -210,7 +223,7 @@ class Coordinator:
         stored_fingerprint = stored_result.said
         if stored_fingerprint not in (b"", plan.fingerprint):  # Earlier releases stored none.
             raise invalid("token", "already used for a different transaction; use a new token")
-        return plan.merge_results({plan.primary: stored_result})
+        return plan.merge_results({} if plan.is_primary_fixed else {plan.primary: stored_result})
 
     def _new_transaction_id(self, plan: Plan) -> bytes:
         """Return a new ID: 4 bytes of time, followed by 12 random bytes.
