@@ -75,6 +75,8 @@ ALREADY_EXISTS = "resource_already_exists_exception"
 ATTACHMENT_PREFIX = "{search}/"
 """The prefix of the keys that store attachments. The name of the index follows it."""
 SOURCE_KINDS = "items", "stream", "kv"
+INDEX_DELETED = "the index was deleted; create it to have its source copied again, or detach it"
+RECOPYING = "the index is incomplete while its source is copied again"
 
 Query = str | Mapping[str, Json]
 Documents = Mapping[str, Json] | Iterable[Json]
@@ -91,8 +93,9 @@ class AttachmentState(msgspec.Struct, omit_defaults=True):
     which syncing continues. `refused` counts the documents that could not be indexed, `problem` is the latest error,
     and `ended` is set to detach the index.
 
-    `source_id` distinguishes the source from earlier ones with the same name. `generation` rises each time that the
-    source is dropped and created again, so that the new source's documents get higher versions than the old ones.
+    `source_id` distinguishes the source from earlier ones with the same name. `index_number` does the same for
+    the index, and is 0 until syncing has begun. `generation` rises each time that the source is copied again, so that
+    its documents get higher versions than the old ones. `is_recopying` is set until that copy has caught up.
     """
 
     source: str = ""
@@ -103,6 +106,16 @@ class AttachmentState(msgspec.Struct, omit_defaults=True):
     ended: bool = False
     source_id: str = ""
     generation: int = 0
+    index_number: int = 0
+    is_recopying: bool = False
+
+    def describe_problem(self, index_number: int | None) -> str:
+        """Return why the index with this number may differ from its source, or "". None stands for a missing index."""
+        if index_number is None:
+            return INDEX_DELETED
+        if self.index_number not in (0, index_number):
+            return RECOPYING
+        return self.problem or (RECOPYING if self.is_recopying else "")
 
 
 Follows = AttachmentState  # Deprecated alias from the first release.
@@ -125,7 +138,8 @@ class Index(NamedTuple):
 
     For an attached index, `follows` is the source and `behind_s` is the lag in seconds, or None if the index has not
     caught up yet. `refused` counts source documents that could not be indexed, and `problem` describes the latest
-    error. For any other index, `follows` is empty and `behind_s` is None.
+    error, or says that the source is being copied again. For any other index, `follows` is empty and `behind_s` is
+    None.
     """
 
     name: str
@@ -214,18 +228,34 @@ class Search(ShardMethods):
             await self._request("PUT", _api_path(index, "_mapping"), mapping, deadline_s=deadline_s)
 
     async def list(self, *, deadline_s: float | None = None) -> Sequence[Index]:
-        """List all indexes with their document counts and attached sources."""
+        """List all indexes with their document counts and attached sources.
+
+        An index that was deleted while it was attached is listed last, with no documents and a `problem`.
+        """
         rows = await self._request("GET", "/_cat/indices?format=json", deadline_s=deadline_s)
-        attachments = {entry.key.decode(): entry.value async for entry in self._kv.scan(prefix=ATTACHMENT_PREFIX)}
+        counts = {row["index"]: int(row["docs.count"]) for row in rows}
+        attachments = {
+            entry.key.decode().removeprefix(ATTACHMENT_PREFIX): msgspec.json.decode(entry.value, type=AttachmentState)
+            async for entry in self._kv.scan(prefix=ATTACHMENT_PREFIX)
+        }
         indexes = list[Index]()
         now = time.time()
-        for row in rows:
-            state = msgspec.json.decode(attachments.get(ATTACHMENT_PREFIX + row["index"], b"{}"), type=AttachmentState)
-            behind_s = round(max(0.0, now - state.seen_s), 1) if state.seen_s else None
-            indexes.append(
-                Index(row["index"], int(row["docs.count"]), state.source, behind_s, state.refused, state.problem)
-            )
+        for name in dict.fromkeys([*counts, *attachments]):
+            state = attachments.get(name, AttachmentState())
+            problem = await self._find_problem(name, state, deadline_s) if name in attachments else ""
+            if name in counts or problem == INDEX_DELETED:  # Otherwise the index is new, or hidden from this client.
+                behind_s = round(max(0.0, now - state.seen_s), 1) if state.seen_s else None
+                indexes.append(Index(name, counts.get(name, 0), state.source, behind_s, state.refused, problem))
         return indexes
+
+    async def _find_problem(self, index: str, state: AttachmentState, deadline_s: float | None) -> str:
+        """Return the problem of an attached index, even if the node that syncs it has not noticed a deletion yet."""
+        try:
+            return state.describe_problem(await self.index_number(index, deadline_s=deadline_s))
+        except TenfoldError as error:
+            if error.code is not Code.PERMISSION_DENIED:  # Only an administrator may read the number.
+                raise
+        return state.describe_problem(state.index_number)
 
     async def drop(self, index: str, *, deadline_s: float | None = None) -> bool:
         """Detach an index from its source, if any, and delete it with its documents. Return whether it existed."""

@@ -77,6 +77,12 @@ class ShardMethods:
         """
         return self._transactions.shard_of(name.encode())
 
+    async def index_number(self, name: str, *, deadline_s: float | None = None) -> int | None:
+        """Return the number of an index, which no later index of that name has. None if `name` is not an index."""
+        rows = await self.ask(self.home_shard(name), kind=SearchQuery.INDEXES, name=name, deadline_s=deadline_s)
+        number: int | None = rows[0][1].get("number") if rows else None  # An alias has no number.
+        return number
+
     async def run(self, shard: int, ops: Sequence[SearchOp], *, deadline_s: float | None = None) -> Outcomes:
         """Run low-level operations on a shard and return one outcome each. A raised error applies to all of them."""
         op = TxnOp(layer="search", body=SearchOps(ops=ops).SerializeToString())

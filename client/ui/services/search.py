@@ -83,7 +83,7 @@ async def _index_row(client: Client, index: Index) -> list[Cell]:
     behind, source = NO_VALUE, Cell("–")
     if stored := await client.kv.get(ATTACHMENT_PREFIX + index.name):
         attachment = msgspec.json.decode(stored.value, type=AttachmentState)
-        source = Cell(printable(attachment.source), "code", note=printable(attachment.problem))
+        source = Cell(printable(attachment.source), "code", note=printable(attachment.describe_problem(index.number)))
         behind = (
             duration_cell(max(0.0, time.time() - attachment.seen_s)) if attachment.seen_s else badge("loading", "muted")
         )

@@ -16,6 +16,9 @@ Two tasks may sync the same index at once, as after a leader change. Three rules
 A source that is dropped and created again may repeat versions, which the index would ignore as late. Such a source has
 a new identity. It is then copied from the start as the next *generation*, whose versions exceed all earlier ones. A
 change that was read from the new source before the identity is checked does no harm, because that copy supersedes it.
+
+An index that is deleted and created again has a new number, and also gets a new generation. While it does not exist,
+nothing is written, because a write would create it before its user can choose a mapping.
 """
 
 from __future__ import annotations
@@ -32,7 +35,7 @@ import msgspec
 
 from tenfold.client.client import Client
 from tenfold.client.core.http import encode_json
-from tenfold.client.search import ATTACHMENT_PREFIX, AttachmentState, Search
+from tenfold.client.search import ATTACHMENT_PREFIX, INDEX_DELETED, AttachmentState, Search
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node.engines.features import FEATURE_SOURCE_GENERATIONS
 from tenfold.node.engines.host import EngineHost
@@ -106,9 +109,13 @@ class _SyncAttempt:
 
     async def _copy_changes(self, source: Source) -> None:
         """Copy a snapshot if there is no checkpoint, and then copy changes forever."""
+        is_first_copy = not self.state.source_id and not self.state.seen_s
+        await self._check_index()
         await self._check_identity(source)
         position = self.state.place
         if position is None:
+            if not is_first_copy and not self.state.is_recopying:
+                self._begin_generation()
             position = await source.start()
             await self._save_state()  # supersedes any other task before the first write
             await self._copy_snapshot(source)
@@ -120,15 +127,33 @@ class _SyncAttempt:
             self.state.place = position  # all earlier changes are written, so `_record_failure` may save this
             polled_at = time.time()
             changes, position = await source.changes_after(position)
+            await self._check_index()
             await self._check_identity(source)
             await self._write([self._in_generation(change) for change in changes])
+            was_recopying = self.state.is_recopying
             if len(changes) < BATCH_SIZE:  # the source had nothing more
                 self.state.seen_s = polled_at
-            if changes or poll % IDLE_POLLS_PER_CHECKPOINT == 0:
+                self.state.is_recopying = False
+            if changes or was_recopying or poll % IDLE_POLLS_PER_CHECKPOINT == 0:
                 self.state.place = position
                 await self._save_state()
             if not changes:
                 await asyncio.sleep(POLL_S)
+
+    async def _check_index(self) -> None:
+        """Record the number of the index in `state`, and begin the next generation if the index was recreated.
+
+        Raises TenfoldError if the index does not exist, and with COMPACTED while the old index's checkpoint is kept.
+        """
+        state = self.state
+        number = await self.client.search.index_number(self.index)
+        if number is None:
+            raise TenfoldError(Code.CONDITION_FAILED, INDEX_DELETED)
+        if state.index_number not in (0, number):
+            if state.place is not None:
+                raise TenfoldError(Code.COMPACTED, f"index {self.index!r} was deleted and created again")
+            self._begin_generation()
+        state.index_number = number
 
     async def _check_identity(self, source: Source) -> None:
         """Record the source's identity in `state`, and begin the next generation if the source was recreated.
@@ -149,7 +174,13 @@ class _SyncAttempt:
         if state.place is not None:
             raise TenfoldError(Code.COMPACTED, f"{state.source} was dropped and created again")
         state.source_id = identity
-        state.generation += 1
+        self._begin_generation()
+
+    def _begin_generation(self) -> None:
+        """Give the coming copy higher versions than all that the index has, including those of its deletions."""
+        if self.supports_generations():
+            self.state.generation += 1
+            self.state.is_recopying = True
 
     def _in_generation(self, change: Change) -> Change:
         """Return a change of the source with the version that it has in the index."""

@@ -12,7 +12,7 @@ from tenfold.client.core.cursor import encode_token
 from tenfold.client.core.http import encode_json
 from tenfold.client.core.tasks import cancel_and_wait
 from tenfold.client.items import Items
-from tenfold.client.search import ATTACHMENT_PREFIX
+from tenfold.client.search import ATTACHMENT_PREFIX, INDEX_DELETED, RECOPYING
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.node.engines.search.attached import AttachmentState, sync_index, write_changes
@@ -35,6 +35,8 @@ class AttachedIndex:
         self._world = ElasticWorld(folder)
         client.search.web.url = "http://endpoint"
         client.search.web._send_once = self._answer
+        client.search.ask = self._world.ask
+        client.search.home_shard = self._world.home_shard
 
     async def _answer(self, method, url, body, wait_s):
         path, _, query = url.removeprefix("http://endpoint").partition("?")
@@ -73,6 +75,9 @@ class AttachedIndex:
         state = json.loads((await self.client.kv.get(ATTACHMENT_PREFIX + "user")).value)
         released = {name: state[name] for name in ("source", "place", "seen_s") if name in state}
         await self.client.kv.put(ATTACHMENT_PREFIX + "user", json.dumps(released))
+
+    async def problems(self):
+        return [index.problem for index in await self.client.search.list()]
 
     async def state(self):
         return msgspec.json.decode((await self.client.kv.get(ATTACHMENT_PREFIX + "user")).value, type=AttachmentState)
@@ -287,4 +292,30 @@ async def test_a_batch_that_exceeds_the_size_of_a_request_is_split(client, attac
             await advance_time(0.1)
     assert state.refused == count, state.problem
     await attached.wait_for_ids({"user/first", "user/last"})
+    await cancel_and_wait([task])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("source", ["kv/user/", "stream/user"])
+@pytest.mark.parametrize("is_recreated_at_once", [True, False])
+async def test_a_recreated_index_is_filled_again(client, attached, source, is_recreated_at_once):
+    ids = ["user/0", "user/1"] if source == "kv/user/" else ["0/0", "0/1"]
+    await create_topic(client, "old")
+    await client.kv.put("user/0", "old")
+    await client.search.attach(source)
+    task = attached.start_sync()
+    await attached.wait_for_values({ids[0]: "old"})
+    await advance_time(1)
+
+    await client.search._request("DELETE", "/user")
+    await client.kv.put("user/1", "new")
+    await client.stream.produce("user", "new")
+    if not is_recreated_at_once:
+        await advance_time(5)
+        assert await attached.problems() == [INDEX_DELETED], "no write has created the index"
+    await client.search.create("user")
+    assert await attached.problems() == [RECOPYING]
+    await attached.wait_for_values({ids[0]: "old", ids[1]: "new"})
+    await advance_time(1)
+    assert await attached.problems() == [""]
     await cancel_and_wait([task])

@@ -93,7 +93,7 @@ class ElasticWorld:
             raise TenfoldError(Code(result.code), result.message)
         return SearchOutcomes.FromString(result.results[0]).ops
 
-    async def ask(self, shard, **query):
+    async def ask(self, shard, *, deadline_s=None, **query):
         request = SearchQuery(**query)
         shard_world = self._shard(shard)
         if request.kind in (SearchQuery.GET, SearchQuery.INDEXES):
