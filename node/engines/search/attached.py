@@ -172,7 +172,7 @@ class _SyncAttempt:
         if identity == state.source_id or not self.supports_generations():
             return
         if state.place is not None:
-            raise TenfoldError(Code.COMPACTED, f"{state.source} was dropped and created again")
+            raise TenfoldError(Code.COMPACTED, f"{state.source} was created again, or its compaction was changed")
         state.source_id = identity
         self._begin_generation()
 

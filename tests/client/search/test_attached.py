@@ -319,3 +319,14 @@ async def test_a_recreated_index_is_filled_again(client, attached, source, is_re
     await advance_time(1)
     assert await attached.problems() == [""]
     await cancel_and_wait([task])
+
+
+@pytest.mark.long
+async def test_the_documents_follow_a_change_of_compaction(client, attached):
+    task = await sync_old_topic(client, attached)
+    await client.stream.change("user", compacted=True)
+    await client.stream.produce("user", None, key="k0")
+    await attached.wait_for_values({"k1": "old"})
+    await client.stream.change("user", compacted=False)
+    await attached.wait_for_values({"0/0": "old", "0/1": "old", "0/2": ""})
+    await cancel_and_wait([task])

@@ -45,7 +45,7 @@ class Source:
     """
 
     async def identity(self) -> str:
-        """Return a non-empty name that changes if the source is dropped and created again.
+        """Return a non-empty name that changes if the source is dropped and created again, or its IDs change.
 
         Positions and versions are valid only for one identity.
         """

@@ -35,11 +35,13 @@ class TopicSource(Source):
     async def identity(self) -> str:
         """Return the topic's incarnation, a random number that is chosen when the topic is created.
 
-        It is 0 for every topic that an older release has created.
+        It is 0 for every topic that an older release has created. A compacted topic has another identity, because its
+        documents have other IDs.
         """
         with _missing_topic_as_source_missing():
             entry = await self._stream.get_catalog_entry(self._topic)
-        return str(StreamSettings.FromString(entry.data).incarnation)
+        settings = StreamSettings.FromString(entry.data)
+        return f"{settings.incarnation} compacted" if settings.compacted else str(settings.incarnation)
 
     async def changes_after(self, position: Json) -> tuple[list[Change], Json]:
         """Return a page of each partition, and deletions for the records that retention has removed."""
