@@ -96,6 +96,7 @@ class AttachmentState(msgspec.Struct, omit_defaults=True):
     `source_id` distinguishes the source from earlier ones with the same name. `index_number` does the same for
     the index, and is 0 until syncing has begun. `generation` rises each time that the source is copied again, so that
     its documents get higher versions than the old ones. `is_recopying` is set until that copy has caught up.
+    `batch_version` is the last version that was given to changes whose source has none that can be compared.
     """
 
     source: str = ""
@@ -108,6 +109,7 @@ class AttachmentState(msgspec.Struct, omit_defaults=True):
     generation: int = 0
     index_number: int = 0
     is_recopying: bool = False
+    batch_version: int = 0
 
     def describe_problem(self, index_number: int | None) -> str:
         """Return why the index with this number may differ from its source, or "". None stands for a missing index."""

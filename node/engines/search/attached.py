@@ -129,7 +129,8 @@ class _SyncAttempt:
             changes, position = await source.changes_after(position)
             await self._check_index()
             await self._check_identity(source)
-            await self._write([self._in_generation(change) for change in changes])
+            versioned = changes if source.has_ordered_versions else await self._assign_version(changes)
+            await self._write([self._in_generation(change) for change in versioned])
             was_recopying = self.state.is_recopying
             if len(changes) < BATCH_SIZE:  # the source had nothing more
                 self.state.seen_s = polled_at
@@ -181,6 +182,18 @@ class _SyncAttempt:
         if self.supports_generations():
             self.state.generation += 1
             self.state.is_recopying = True
+
+    async def _assign_version(self, changes: Sequence[Change]) -> list[Change]:
+        """Return the last change of each document, with a version above all that any task has written.
+
+        The version is saved before it is used, so a task that was superseded gets none.
+        """
+        if not changes:
+            return []
+        version = max(self.state.batch_version + 1, *(change.version for change in changes))
+        self.state.batch_version = version
+        await self._save_state()
+        return list({change.id: change._replace(version=version) for change in changes}.values())
 
     def _in_generation(self, change: Change) -> Change:
         """Return a change of the source with the version that it has in the index."""

@@ -330,3 +330,30 @@ async def test_the_documents_follow_a_change_of_compaction(client, attached):
     await client.stream.change("user", compacted=False)
     await attached.wait_for_values({"0/0": "old", "0/1": "old", "0/2": ""})
     await cancel_and_wait([task])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_attached_first", [True, False])
+@pytest.mark.parametrize("partitions", [1, 2])
+async def test_a_compacted_topic_can_gain_partitions(client, attached, monkeypatch, partitions, is_attached_first):
+    """A key's newer record then has a lower offset, and may be in a partition with a lower number."""
+    for module in "attached", "sources.topics":
+        monkeypatch.setattr(f"tenfold.node.engines.search.{module}.BATCH_SIZE", 7)
+    keys = [f"k{number}" for number in range(12)]
+    await client.stream.create("user", partitions=partitions, compacted=True)
+    for value in "oldest", "older", "old":
+        for key in keys:
+            await client.stream.produce("user", value, key=key)
+    await client.search.attach("stream/user")
+    if is_attached_first:
+        task = attached.start_sync()
+        await attached.wait_for_values(dict.fromkeys(keys, "old"))
+    await client.stream.change("user", partitions=3)
+    client.stream.metadata_cache.clear()
+    await advance_time(1)
+    for key in keys:
+        await client.stream.produce("user", None if key in keys[:3] else "new", key=key)
+    if not is_attached_first:
+        task = attached.start_sync()
+    await attached.wait_for_values(dict.fromkeys(keys[3:], "new"))
+    await cancel_and_wait([task])

@@ -44,6 +44,9 @@ class Source:
     `identity`, `start`, `snapshot` and `changes_after` may raise SourceMissing.
     """
 
+    has_ordered_versions = True
+    """False if only their order says which of the last changes is newer. Their versions are then just lower bounds."""
+
     async def identity(self) -> str:
         """Return a non-empty name that changes if the source is dropped and created again, or its IDs change.
 

@@ -18,6 +18,7 @@ from tenfold.node.engines.search.sources.base import (
     document_from_value,
     id_from_key,
 )
+from tenfold.node.engines.search.sources.partition_merge import PartitionMerge
 from tenfold.proto.gen.stream_pb2 import StreamSettings
 
 
@@ -31,6 +32,7 @@ class TopicSource(Source):
     def __init__(self, client: Client, topic: str) -> None:
         self._stream = client.stream
         self._topic = topic
+        self._merge: PartitionMerge | None = None
 
     async def identity(self) -> str:
         """Return the topic's incarnation, a random number that is chosen when the topic is created.
@@ -54,6 +56,8 @@ class TopicSource(Source):
         next_position = dict(position)
         entry = await self._stream.get_catalog_entry(self._topic)
         is_compacted = StreamSettings.FromString(entry.data).compacted
+        if is_compacted and entry.partition > 1:
+            return await self._merge_partitions(position, entry.partition)
         for partition in range(entry.partition):  # in the catalog, this field is the number of partitions
             earliest = await self._stream.resolve_offset(self._topic, partition, "earliest")
             first_indexed, next_offset = next_position.get(str(partition), (earliest, earliest))
@@ -70,6 +74,18 @@ class TopicSource(Source):
                 changes += [_record_change(partition, record) for record in records]
             next_position[str(partition)] = first_indexed, next_offset
         return changes, next_position
+
+    async def _merge_partitions(self, position: Json, partition_count: int) -> tuple[list[Change], Json]:
+        """Return the next changes of a compacted topic with several partitions, and the position after them."""
+        self.has_ordered_versions = False
+        offsets = [position.get(str(partition), (0, 0))[1] for partition in range(partition_count)]
+        if self._merge is None or self._merge.offsets != offsets:
+            self._merge = PartitionMerge(self._stream, self._topic, offsets)
+        records = await self._merge.read(BATCH_SIZE)
+        offsets = self._merge.offsets
+        # This exceeds the versions from when the topic had only one partition.
+        changes = [_key_change(record)._replace(version=_record_version(sum(offsets))) for record in records]
+        return changes, {str(partition): (0, offset) for partition, offset in enumerate(offsets)}
 
 
 def _key_change(record: Record) -> Change:
