@@ -28,13 +28,16 @@ from tenfold.client.items.schema import LOCAL_INDEXES, TABLES, Json, Schema, key
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.proto.gen.items_pb2 import Item, ItemAnswer, ItemIndex, ItemOp, ItemTable
 
-INTERNAL_FIELDS = frozenset(["Pending", "Revision", "Ends", "Tags", "LatestView", "Caller", "Past", "Recovery"])
+INTERNAL_FIELDS = frozenset(
+    ["Pending", "Revision", "Ends", "Tags", "LatestView", "Caller", "Past", "Recovery", "IndexStream"]
+)
 """The fields of a description that DynamoDB does not have.
 
 `Pending` is the unfinished change: "fill" if the items must be backfilled, and otherwise "set". `Revision` counts the
 changes, and `Ends` names the TTL attribute. `Tags` are the table's tags, and `Caller` identifies the request that made
 the last change. `LatestView` is the view type of the latest stream, and `Past` maps the label of every stream that the
-table has had to its view type. `Recovery` is the setting of point-in-time recovery. An index has one such field,
+table has had to its view type. `IndexStream` is the label of a stream that was enabled for a search index.
+`Recovery` is the setting of point-in-time recovery. An index has one such field,
 `Since`, which distinguishes it from deleted indexes with the same name.
 """
 

@@ -17,7 +17,7 @@ from collections.abc import Iterable
 
 from tenfold.client.items.definitions import describe_new_table
 from tenfold.client.items.schema import has_multi_attribute_key, key_names
-from tenfold.client.items.stream_settings import with_new_stream, without_stream
+from tenfold.client.items.stream_settings import has_index_stream, with_new_stream, without_stream
 from tenfold.node.engines.items.maintenance import GLOBAL_INDEXES
 from tenfold.node.protocols.aws.operations import Json
 from tenfold.node.protocols.aws.regions import format_arn
@@ -190,13 +190,14 @@ def _wants_stream(request: Json) -> bool:
 def _with_stream(table: Json, request: Json) -> Json:
     """Return a description with a new stream enabled, or with the current stream disabled.
 
-    Raises a ValidationException if the stream is already in the requested state.
+    Raises a ValidationException if the stream is already in the requested state. One that was enabled only for a
+    search index is replaced, and the index then follows the new one.
     """
     if not _wants_stream(request):
         if "StreamSpecification" not in table:
             raise validation_error(f"Table has no stream to disable: TableName: {table['TableName']}")
         return without_stream(table)
-    if "StreamSpecification" in table:
+    if "StreamSpecification" in table and not has_index_stream(table):
         raise validation_error(f"Table already has an enabled stream: TableName: {table['TableName']}")
     return with_new_stream(table, request["StreamSpecification"]["StreamViewType"])
 

@@ -15,9 +15,12 @@ from tenfold.client.items import Items
 from tenfold.client.search import ATTACHMENT_PREFIX, INDEX_DELETED, RECOPYING
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.protocols import ProtocolSettings
+from tenfold.node.engines.items.maintenance import apply_pending_changes, replace_description
 from tenfold.node.engines.search.attached import AttachmentState, sync_index, write_changes
 from tenfold.node.engines.search.sources.base import Change
 from tenfold.node.engines.search.sources.keys import KeySource
+from tenfold.node.protocols.dynamodb.definitions import apply_table_update
+from tenfold.node.protocols.dynamodb.errors import DynamoDbError
 from tenfold.node.protocols.elasticsearch.bulk import BODY_BYTES_MAX
 from tests.client.virtual_time import advance_time
 from tests.node.engines.database.store_world import Shards
@@ -357,3 +360,36 @@ async def test_a_compacted_topic_can_gain_partitions(client, attached, monkeypat
         task = attached.start_sync()
     await attached.wait_for_values(dict.fromkeys(keys[3:], "new"))
     await cancel_and_wait([task])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_detached_at_once", [True, False])
+async def test_a_table_can_enable_its_own_stream_while_an_index_follows_it(client, attached, is_detached_at_once):
+    client.txn = Shards("items", 3)
+    client.items = Items(client.txn)
+    request = {"StreamSpecification": {"StreamEnabled": True, "StreamViewType": "NEW_IMAGE"}}
+
+    async def describe():
+        return (await client.items.schema("user", fresh=True)).table_description
+
+    await client.items.create("user", partition="id")
+    await client.items.table("user").put({"id": "a", "value": "old"})
+    await client.search.attach("items/user")
+    task = attached.start_sync()
+    await attached.wait_for_values({"a": "old"})
+    await advance_time(1)
+    await cancel_and_wait([task])
+
+    description = await describe()
+    assert await replace_description(client, description, apply_table_update(description, request) | {"Caller": "1"})
+    await apply_pending_changes(client, "user")
+    with pytest.raises(DynamoDbError, match="already has an enabled stream"):
+        apply_table_update(await describe(), request)
+    detaching = asyncio.ensure_future(client.search.detach("user")) if is_detached_at_once else None
+    await advance_time(1)
+    task = attached.start_sync()
+    if not is_detached_at_once:
+        await client.items.table("user").put({"id": "a", "value": "new"})
+        await attached.wait_for_values({"a": "new"})
+    await asyncio.gather(detaching or client.search.detach("user"), task)
+    assert (await describe())["StreamSpecification"] == request["StreamSpecification"]

@@ -15,7 +15,7 @@ from contextlib import suppress
 from tenfold.client import items
 from tenfold.client.client import Client
 from tenfold.client.items.schema import TABLES, Schema
-from tenfold.client.items.stream_settings import with_new_stream, without_stream
+from tenfold.client.items.stream_settings import has_index_stream, with_index_stream, without_stream
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.formats.dynamodb_values import comparable_content, decode_value
 from tenfold.node.engines.items.maintenance import apply_pending_changes, latest_stream_name, replace_description
@@ -23,11 +23,6 @@ from tenfold.node.engines.search.messages import Json, JsonObject
 from tenfold.node.engines.search.sources.base import Change, Source, SourceMissing, id_from_key
 from tenfold.proto.gen.items_pb2 import ItemAnswer, ItemQuery
 
-CALLER = "changes"
-"""The value of `Caller` in the description of a table whose stream this module has enabled.
-
-Because it is stored with the table, any node can tell that the stream should be disabled when the index is detached.
-"""
 SETTLE_S = 1.0
 """How long to wait for the shards to adopt a changed description."""
 
@@ -60,15 +55,15 @@ class TableSource(Source):
         if description["TableStatus"] != "ACTIVE" or "StreamSpecification" not in description:
             raise TenfoldError(Code.UNAVAILABLE, f"table {self._table!r} is being changed")
         stream = latest_stream_name(description)
-        position: JsonObject = {"stream": stream, "made": description.get("Caller") == CALLER}
+        position: JsonObject = {"stream": stream, "made": has_index_stream(description)}
         for shard in self._items.shards:
             position[str(shard)] = (await self._read_stream(shard, stream, after=0)).number
         return position
 
     async def detach(self, position: Json) -> None:
-        """Disable the table's stream if it was enabled for the index."""
+        """Disable the table's stream if it was enabled for the index, and has not been replaced since."""
         if position and position.get("made"):
-            await self._set_stream(enabled=False)
+            await self._set_stream(enabled=False, only_stream=position["stream"])
 
     async def snapshot(self) -> AsyncIterator[Change]:
         """Scan the table, one shard after the other."""
@@ -128,8 +123,10 @@ class TableSource(Source):
             return Change(_item_id(schema, key), None, answer.gone)  # `gone` is the version of the deletion
         return _item_change(schema, answer.items[0].document, answer.items[0].version)
 
-    async def _set_stream(self, *, enabled: bool) -> None:
+    async def _set_stream(self, *, enabled: bool, only_stream: str = "") -> None:
         """Enable or disable the table's stream. Do nothing if the table is gone, busy or already in that state.
+
+        With `only_stream`, do nothing unless that is the name of the table's stream.
 
         The description is replaced only if no one else has changed it meanwhile. This method then waits up to
         `SETTLE_S` for the shards to adopt it, so the caller must read the description again to learn the outcome.
@@ -140,9 +137,11 @@ class TableSource(Source):
         description = json.loads(stored[0].document)
         if description["TableStatus"] != "ACTIVE" or ("StreamSpecification" in description) == enabled:
             return
-        updated = with_new_stream(description, "KEYS_ONLY") if enabled else without_stream(description)
+        if only_stream and latest_stream_name(description) != only_stream:
+            return
+        updated = with_index_stream(description) if enabled else without_stream(description) | {"Caller": ""}
         # `set` asks only that the shards adopt the description. No secondary index has to be filled.
-        updated |= {"TableStatus": "UPDATING", "Pending": "set", "Caller": CALLER if enabled else ""}
+        updated |= {"TableStatus": "UPDATING", "Pending": "set"}
         if not await replace_description(self._client, description, updated):
             return
         self._items.schema_cache.forget(self._table)
