@@ -17,6 +17,7 @@ from tenfold.cluster.node_address import member_addresses
 from tenfold.cluster.periodic import wait_until_due
 from tenfold.cluster.ports import Channel, ChannelBroken, Dial
 from tenfold.cluster.telemetry import events
+from tenfold.cluster.telemetry.deliveries import describe_deliveries
 from tenfold.cluster.telemetry.events import Category, Event, create_event
 from tenfold.cluster.telemetry.postgres import PrimaryTracker
 from tenfold.cluster.telemetry.samples import NodeSample, NodeState, Sample
@@ -200,6 +201,7 @@ class Sampler:
             disk_full=bool(status.counters.get("disk_full")),
             trouble=status.trouble,
             has_telemetry=is_up and node.has_telemetry,
+            delivery_problems=tuple(describe_deliveries([status])),
         )
 
 

@@ -38,6 +38,8 @@ class NodeSample(msgspec.Struct, frozen=True):
     """Why it is unhealthy although it answers, such as a disk that hangs."""
     has_telemetry: bool = False
     """False for an older release, which reports neither traffic nor events."""
+    delivery_problems: tuple[str, ...] = ()
+    """A sentence for each backlog of the shards that it leads, and for each destination of discarded messages."""
 
 
 class ReplicaSample(msgspec.Struct, frozen=True):

@@ -546,6 +546,8 @@ class StatusReply(_message.Message):
     LAST_STALL_FIELD_NUMBER: _builtins.int
     DEGRADED_OBJECTS_FIELD_NUMBER: _builtins.int
     RESET_OBSTACLE_FIELD_NUMBER: _builtins.int
+    BACKLOGS_FIELD_NUMBER: _builtins.int
+    DISCARDED_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     incarnation: _builtins.int
     address: _builtins.str
@@ -584,6 +586,14 @@ class StatusReply(_message.Message):
     def degraded_objects(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
         """blobs with too little redundancy in the shards that it leads, by reason"""
 
+    @_builtins.property
+    def backlogs(self) -> _containers.RepeatedCompositeFieldContainer[Global___Backlog]:
+        """in the shards that it leads"""
+
+    @_builtins.property
+    def discarded(self) -> _containers.RepeatedCompositeFieldContainer[Global___DiscardedMessages]:
+        """likewise"""
+
     def __init__(
         self,
         *,
@@ -608,14 +618,94 @@ class StatusReply(_message.Message):
         last_stall: Global___LoopStall | None = ...,
         degraded_objects: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         reset_obstacle: _builtins.str = ...,
+        backlogs: _abc.Iterable[Global___Backlog] | None = ...,
+        discarded: _abc.Iterable[Global___DiscardedMessages] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["last_stall", b"last_stall"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "behind", b"behind", "clock_trouble", b"clock_trouble", "counters", b"counters", "cpu_seconds", b"cpu_seconds", "degraded_objects", b"degraded_objects", "epoch", b"epoch", "files", b"files", "incarnation", b"incarnation", "last_stall", b"last_stall", "log_bytes", b"log_bytes", "lost", b"lost", "missing_files", b"missing_files", "node", b"node", "peers_up", b"peers_up", "pid", b"pid", "postgres_trouble", b"postgres_trouble", "replicas", b"replicas", "reset_obstacle", b"reset_obstacle", "resident_bytes", b"resident_bytes", "trouble", b"trouble"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "backlogs", b"backlogs", "behind", b"behind", "clock_trouble", b"clock_trouble", "counters", b"counters", "cpu_seconds", b"cpu_seconds", "degraded_objects", b"degraded_objects", "discarded", b"discarded", "epoch", b"epoch", "files", b"files", "incarnation", b"incarnation", "last_stall", b"last_stall", "log_bytes", b"log_bytes", "lost", b"lost", "missing_files", b"missing_files", "node", b"node", "peers_up", b"peers_up", "pid", b"pid", "postgres_trouble", b"postgres_trouble", "replicas", b"replicas", "reset_obstacle", b"reset_obstacle", "resident_bytes", b"resident_bytes", "trouble", b"trouble"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___StatusReply: _TypeAlias = StatusReply  # noqa: Y015
+
+@_typing.final
+class Backlog(_message.Message):
+    """The overdue work of one shard that waits for another (cluster/telemetry/deliveries.py)."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KIND_FIELD_NUMBER: _builtins.int
+    SHARD_FIELD_NUMBER: _builtins.int
+    TARGET_SHARD_FIELD_NUMBER: _builtins.int
+    LENGTH_FIELD_NUMBER: _builtins.int
+    AGE_S_FIELD_NUMBER: _builtins.int
+    DESTINATION_FIELD_NUMBER: _builtins.int
+    CAUSE_FIELD_NUMBER: _builtins.int
+    DETAIL_FIELD_NUMBER: _builtins.int
+    kind: _builtins.str
+    """deliveries or transactions"""
+    shard: _builtins.int
+    target_shard: _builtins.int
+    length: _builtins.int
+    age_s: _builtins.float
+    """of the oldest"""
+    destination: _builtins.str
+    """of the oldest delivery, such as "queue jobs" """
+    cause: _builtins.str
+    """no_majority, error or pending"""
+    detail: _builtins.str
+    """the cause as a sentence"""
+    def __init__(
+        self,
+        *,
+        kind: _builtins.str = ...,
+        shard: _builtins.int = ...,
+        target_shard: _builtins.int = ...,
+        length: _builtins.int = ...,
+        age_s: _builtins.float = ...,
+        destination: _builtins.str = ...,
+        cause: _builtins.str = ...,
+        detail: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_s", b"age_s", "cause", b"cause", "destination", b"destination", "detail", b"detail", "kind", b"kind", "length", b"length", "shard", b"shard", "target_shard", b"target_shard"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Backlog: _TypeAlias = Backlog  # noqa: Y015
+
+@_typing.final
+class DiscardedMessages(_message.Message):
+    """The messages that a shard has discarded because their destination did not exist."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SHARD_FIELD_NUMBER: _builtins.int
+    DESTINATION_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    AGE_S_FIELD_NUMBER: _builtins.int
+    shard: _builtins.int
+    destination: _builtins.str
+    count: _builtins.int
+    age_s: _builtins.float
+    """of the last"""
+    def __init__(
+        self,
+        *,
+        shard: _builtins.int = ...,
+        destination: _builtins.str = ...,
+        count: _builtins.int = ...,
+        age_s: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_s", b"age_s", "count", b"count", "destination", b"destination", "shard", b"shard"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DiscardedMessages: _TypeAlias = DiscardedMessages  # noqa: Y015
 
 @_typing.final
 class LoopStall(_message.Message):

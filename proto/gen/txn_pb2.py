@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1btenfold/proto/gen/txn.proto\x12\ntenfold.v1\"O\n\x05TxnOp\x12\r\n\x05layer\x18\x01 \x01(\t\x12\x0b\n\x03key\x18\x02 \x01(\x0c\x12\x0c\n\x04\x62ody\x18\x03 \x01(\x0c\x12\x0c\n\x04keys\x18\x04 \x03(\x0c\x12\x0e\n\x06lag_ms\x18\x05 \x01(\r\"\x8b\x03\n\x03Txn\x12\"\n\x04step\x18\x01 \x01(\x0e\x32\x14.tenfold.v1.Txn.Step\x12\n\n\x02id\x18\x02 \x01(\x0c\x12\x1e\n\x03ops\x18\x03 \x03(\x0b\x32\x11.tenfold.v1.TxnOp\x12\x0c\n\x04home\x18\x04 \x01(\r\x12\x0e\n\x06shards\x18\x05 \x03(\r\x12\r\n\x05token\x18\x06 \x01(\x0c\x12\x11\n\tcommitted\x18\x07 \x01(\x08\x12\x0f\n\x07numbers\x18\x08 \x03(\x04\x12\x0c\n\x04said\x18\t \x01(\x0c\x12&\n\x04wipe\x18\n \x01(\x0b\x32\x18.tenfold.v1.DatabaseWipe\x12\'\n\x08restored\x18\x0b \x01(\x0b\x32\x15.tenfold.v1.TableRows\x12\x17\n\x0f\x66urther_numbers\x18\x0c \x03(\x04\"k\n\x04Step\x12\x07\n\x03RUN\x10\x00\x12\x0b\n\x07PREPARE\x10\x01\x12\n\n\x06\x46INISH\x10\x02\x12\n\n\x06SETTLE\x10\x03\x12\n\n\x06\x46ORGET\x10\x04\x12\x08\n\x04SEND\x10\x05\x12\x08\n\x04SENT\x10\x06\x12\x08\n\x04WIPE\x10\x07\x12\x0b\n\x07RESTORE\x10\x08\"9\n\tTableRows\x12\r\n\x05table\x18\x01 \x01(\t\x12\x0f\n\x07\x63olumns\x18\x02 \x03(\t\x12\x0c\n\x04rows\x18\x03 \x01(\x0c\"\xa6\x01\n\x08InFlight\x12?\n\x0eoutbox_numbers\x18\x01 \x03(\x0b\x32\'.tenfold.v1.InFlight.OutboxNumbersEntry\x12#\n\x07intents\x18\x02 \x03(\x0b\x32\x12.tenfold.v1.Intent\x1a\x34\n\x12OutboxNumbersEntry\x12\x0b\n\x03key\x18\x01 \x01(\r\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"T\n\x0c\x44\x61tabaseWipe\x12\x10\n\x08rows_max\x18\x01 \x01(\r\x12\r\n\x05\x66inal\x18\x02 \x01(\x08\x12#\n\x05stale\x18\x03 \x01(\x0b\x32\x14.tenfold.v1.InFlight\"*\n\nTxnCommand\x12\x1c\n\x03ops\x18\x01 \x03(\x0b\x32\x0f.tenfold.v1.Txn\"\"\n\x06Intent\x12\n\n\x02id\x18\x01 \x01(\x0c\x12\x0c\n\x04home\x18\x02 \x01(\r\"\xbb\x01\n\tTxnResult\x12\x0c\n\x04\x63ode\x18\x01 \x01(\r\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\x0e\n\x06\x66\x61iled\x18\x03 \x01(\r\x12#\n\x07\x62locker\x18\x04 \x01(\x0b\x32\x12.tenfold.v1.Intent\x12\x0f\n\x07results\x18\x05 \x03(\x0c\x12\x11\n\tcommitted\x18\x06 \x01(\x08\x12\x0f\n\x07wait_ms\x18\x07 \x01(\x04\x12\x0c\n\x04said\x18\x08 \x01(\x0c\x12\x17\n\x0fwiped_in_commit\x18\t \x01(\x04\"0\n\nTxnResults\x12\"\n\x03ops\x18\x01 \x03(\x0b\x32\x15.tenfold.v1.TxnResult\"\xb8\x01\n\x08TxnQuery\x12\'\n\x04kind\x18\x01 \x01(\x0e\x32\x19.tenfold.v1.TxnQuery.Kind\x12\x1d\n\x02op\x18\x02 \x01(\x0b\x32\x11.tenfold.v1.TxnOp\x12\x0f\n\x07wait_ms\x18\x03 \x01(\x04\x12\x16\n\x0eskipped_shards\x18\x04 \x03(\r\x12\x13\n\x0bshard_count\x18\x05 \x01(\r\"&\n\x04Kind\x12\t\n\x05LAYER\x10\x00\x12\t\n\x05STATE\x10\x01\x12\x08\n\x04LEFT\x10\x02\"I\n\x08\x44\x65\x63ision\x12\n\n\x02id\x18\x01 \x01(\x0c\x12\x0e\n\x06shards\x18\x02 \x03(\r\x12\x11\n\tcommitted\x18\x03 \x01(\x08\x12\x0e\n\x06result\x18\x04 \x01(\x0c\"\xbc\x01\n\tTxnAnswer\x12\x0c\n\x04\x62ody\x18\x01 \x01(\x0c\x12#\n\x07intents\x18\x02 \x03(\x0b\x32\x12.tenfold.v1.Intent\x12\'\n\tdecisions\x18\x03 \x03(\x0b\x32\x14.tenfold.v1.Decision\x12\"\n\x07put_off\x18\x04 \x03(\x0b\x32\x11.tenfold.v1.TxnOp\x12\x0f\n\x07numbers\x18\x05 \x03(\x04\x12\x0c\n\x04more\x18\x06 \x01(\x08\x12\x10\n\x08\x63\x61n_skip\x18\x07 \x01(\x08\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1btenfold/proto/gen/txn.proto\x12\ntenfold.v1\"d\n\x05TxnOp\x12\r\n\x05layer\x18\x01 \x01(\t\x12\x0b\n\x03key\x18\x02 \x01(\x0c\x12\x0c\n\x04\x62ody\x18\x03 \x01(\x0c\x12\x0c\n\x04keys\x18\x04 \x03(\x0c\x12\x0e\n\x06lag_ms\x18\x05 \x01(\r\x12\x13\n\x0b\x65nqueued_ms\x18\x06 \x01(\x04\"\x8b\x03\n\x03Txn\x12\"\n\x04step\x18\x01 \x01(\x0e\x32\x14.tenfold.v1.Txn.Step\x12\n\n\x02id\x18\x02 \x01(\x0c\x12\x1e\n\x03ops\x18\x03 \x03(\x0b\x32\x11.tenfold.v1.TxnOp\x12\x0c\n\x04home\x18\x04 \x01(\r\x12\x0e\n\x06shards\x18\x05 \x03(\r\x12\r\n\x05token\x18\x06 \x01(\x0c\x12\x11\n\tcommitted\x18\x07 \x01(\x08\x12\x0f\n\x07numbers\x18\x08 \x03(\x04\x12\x0c\n\x04said\x18\t \x01(\x0c\x12&\n\x04wipe\x18\n \x01(\x0b\x32\x18.tenfold.v1.DatabaseWipe\x12\'\n\x08restored\x18\x0b \x01(\x0b\x32\x15.tenfold.v1.TableRows\x12\x17\n\x0f\x66urther_numbers\x18\x0c \x03(\x04\"k\n\x04Step\x12\x07\n\x03RUN\x10\x00\x12\x0b\n\x07PREPARE\x10\x01\x12\n\n\x06\x46INISH\x10\x02\x12\n\n\x06SETTLE\x10\x03\x12\n\n\x06\x46ORGET\x10\x04\x12\x08\n\x04SEND\x10\x05\x12\x08\n\x04SENT\x10\x06\x12\x08\n\x04WIPE\x10\x07\x12\x0b\n\x07RESTORE\x10\x08\"9\n\tTableRows\x12\r\n\x05table\x18\x01 \x01(\t\x12\x0f\n\x07\x63olumns\x18\x02 \x03(\t\x12\x0c\n\x04rows\x18\x03 \x01(\x0c\"\xa6\x01\n\x08InFlight\x12?\n\x0eoutbox_numbers\x18\x01 \x03(\x0b\x32\'.tenfold.v1.InFlight.OutboxNumbersEntry\x12#\n\x07intents\x18\x02 \x03(\x0b\x32\x12.tenfold.v1.Intent\x1a\x34\n\x12OutboxNumbersEntry\x12\x0b\n\x03key\x18\x01 \x01(\r\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"T\n\x0c\x44\x61tabaseWipe\x12\x10\n\x08rows_max\x18\x01 \x01(\r\x12\r\n\x05\x66inal\x18\x02 \x01(\x08\x12#\n\x05stale\x18\x03 \x01(\x0b\x32\x14.tenfold.v1.InFlight\"*\n\nTxnCommand\x12\x1c\n\x03ops\x18\x01 \x03(\x0b\x32\x0f.tenfold.v1.Txn\"\"\n\x06Intent\x12\n\n\x02id\x18\x01 \x01(\x0c\x12\x0c\n\x04home\x18\x02 \x01(\r\"\xbb\x01\n\tTxnResult\x12\x0c\n\x04\x63ode\x18\x01 \x01(\r\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\x0e\n\x06\x66\x61iled\x18\x03 \x01(\r\x12#\n\x07\x62locker\x18\x04 \x01(\x0b\x32\x12.tenfold.v1.Intent\x12\x0f\n\x07results\x18\x05 \x03(\x0c\x12\x11\n\tcommitted\x18\x06 \x01(\x08\x12\x0f\n\x07wait_ms\x18\x07 \x01(\x04\x12\x0c\n\x04said\x18\x08 \x01(\x0c\x12\x17\n\x0fwiped_in_commit\x18\t \x01(\x04\"0\n\nTxnResults\x12\"\n\x03ops\x18\x01 \x03(\x0b\x32\x15.tenfold.v1.TxnResult\"\xb8\x01\n\x08TxnQuery\x12\'\n\x04kind\x18\x01 \x01(\x0e\x32\x19.tenfold.v1.TxnQuery.Kind\x12\x1d\n\x02op\x18\x02 \x01(\x0b\x32\x11.tenfold.v1.TxnOp\x12\x0f\n\x07wait_ms\x18\x03 \x01(\x04\x12\x16\n\x0eskipped_shards\x18\x04 \x03(\r\x12\x13\n\x0bshard_count\x18\x05 \x01(\r\"&\n\x04Kind\x12\t\n\x05LAYER\x10\x00\x12\t\n\x05STATE\x10\x01\x12\x08\n\x04LEFT\x10\x02\"I\n\x08\x44\x65\x63ision\x12\n\n\x02id\x18\x01 \x01(\x0c\x12\x0e\n\x06shards\x18\x02 \x03(\r\x12\x11\n\tcommitted\x18\x03 \x01(\x08\x12\x0e\n\x06result\x18\x04 \x01(\x0c\"\xbc\x01\n\tTxnAnswer\x12\x0c\n\x04\x62ody\x18\x01 \x01(\x0c\x12#\n\x07intents\x18\x02 \x03(\x0b\x32\x12.tenfold.v1.Intent\x12\'\n\tdecisions\x18\x03 \x03(\x0b\x32\x14.tenfold.v1.Decision\x12\"\n\x07put_off\x18\x04 \x03(\x0b\x32\x11.tenfold.v1.TxnOp\x12\x0f\n\x07numbers\x18\x05 \x03(\x04\x12\x0c\n\x04more\x18\x06 \x01(\x08\x12\x10\n\x08\x63\x61n_skip\x18\x07 \x01(\x08\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,33 +34,33 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_INFLIGHT_OUTBOXNUMBERSENTRY']._loaded_options = None
   _globals['_INFLIGHT_OUTBOXNUMBERSENTRY']._serialized_options = b'8\001'
   _globals['_TXNOP']._serialized_start=43
-  _globals['_TXNOP']._serialized_end=122
-  _globals['_TXN']._serialized_start=125
-  _globals['_TXN']._serialized_end=520
-  _globals['_TXN_STEP']._serialized_start=413
-  _globals['_TXN_STEP']._serialized_end=520
-  _globals['_TABLEROWS']._serialized_start=522
-  _globals['_TABLEROWS']._serialized_end=579
-  _globals['_INFLIGHT']._serialized_start=582
-  _globals['_INFLIGHT']._serialized_end=748
-  _globals['_INFLIGHT_OUTBOXNUMBERSENTRY']._serialized_start=696
-  _globals['_INFLIGHT_OUTBOXNUMBERSENTRY']._serialized_end=748
-  _globals['_DATABASEWIPE']._serialized_start=750
-  _globals['_DATABASEWIPE']._serialized_end=834
-  _globals['_TXNCOMMAND']._serialized_start=836
-  _globals['_TXNCOMMAND']._serialized_end=878
-  _globals['_INTENT']._serialized_start=880
-  _globals['_INTENT']._serialized_end=914
-  _globals['_TXNRESULT']._serialized_start=917
-  _globals['_TXNRESULT']._serialized_end=1104
-  _globals['_TXNRESULTS']._serialized_start=1106
-  _globals['_TXNRESULTS']._serialized_end=1154
-  _globals['_TXNQUERY']._serialized_start=1157
-  _globals['_TXNQUERY']._serialized_end=1341
-  _globals['_TXNQUERY_KIND']._serialized_start=1303
-  _globals['_TXNQUERY_KIND']._serialized_end=1341
-  _globals['_DECISION']._serialized_start=1343
-  _globals['_DECISION']._serialized_end=1416
-  _globals['_TXNANSWER']._serialized_start=1419
-  _globals['_TXNANSWER']._serialized_end=1607
+  _globals['_TXNOP']._serialized_end=143
+  _globals['_TXN']._serialized_start=146
+  _globals['_TXN']._serialized_end=541
+  _globals['_TXN_STEP']._serialized_start=434
+  _globals['_TXN_STEP']._serialized_end=541
+  _globals['_TABLEROWS']._serialized_start=543
+  _globals['_TABLEROWS']._serialized_end=600
+  _globals['_INFLIGHT']._serialized_start=603
+  _globals['_INFLIGHT']._serialized_end=769
+  _globals['_INFLIGHT_OUTBOXNUMBERSENTRY']._serialized_start=717
+  _globals['_INFLIGHT_OUTBOXNUMBERSENTRY']._serialized_end=769
+  _globals['_DATABASEWIPE']._serialized_start=771
+  _globals['_DATABASEWIPE']._serialized_end=855
+  _globals['_TXNCOMMAND']._serialized_start=857
+  _globals['_TXNCOMMAND']._serialized_end=899
+  _globals['_INTENT']._serialized_start=901
+  _globals['_INTENT']._serialized_end=935
+  _globals['_TXNRESULT']._serialized_start=938
+  _globals['_TXNRESULT']._serialized_end=1125
+  _globals['_TXNRESULTS']._serialized_start=1127
+  _globals['_TXNRESULTS']._serialized_end=1175
+  _globals['_TXNQUERY']._serialized_start=1178
+  _globals['_TXNQUERY']._serialized_end=1362
+  _globals['_TXNQUERY_KIND']._serialized_start=1324
+  _globals['_TXNQUERY_KIND']._serialized_end=1362
+  _globals['_DECISION']._serialized_start=1364
+  _globals['_DECISION']._serialized_end=1437
+  _globals['_TXNANSWER']._serialized_start=1440
+  _globals['_TXNANSWER']._serialized_end=1628
 # @@protoc_insertion_point(module_scope)

@@ -30,6 +30,7 @@ class TxnOp(_message.Message):
     BODY_FIELD_NUMBER: _builtins.int
     KEYS_FIELD_NUMBER: _builtins.int
     LAG_MS_FIELD_NUMBER: _builtins.int
+    ENQUEUED_MS_FIELD_NUMBER: _builtins.int
     layer: _builtins.str
     """the name of the store, such as "queue" """
     key: _builtins.bytes
@@ -38,6 +39,8 @@ class TxnOp(_message.Message):
     """the store's own request message"""
     lag_ms: _builtins.int
     """a query under a stale-reads fault: answer from the state of this long ago"""
+    enqueued_ms: _builtins.int
+    """an outbox entry: the shard time of its commit; 0 if a release up to 0.10.0 wrote it"""
     @_builtins.property
     def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """instead of `key`, for a bulk operation; all must be in the same shard"""
@@ -50,10 +53,11 @@ class TxnOp(_message.Message):
         body: _builtins.bytes = ...,
         keys: _abc.Iterable[_builtins.bytes] | None = ...,
         lag_ms: _builtins.int = ...,
+        enqueued_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["body", b"body", "key", b"key", "keys", b"keys", "lag_ms", b"lag_ms", "layer", b"layer"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["body", b"body", "enqueued_ms", b"enqueued_ms", "key", b"key", "keys", b"keys", "lag_ms", b"lag_ms", "layer", b"layer"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -437,6 +437,7 @@ async def status(cluster: ClusterHandle, output: Output) -> None:
         "faults": [fault.to_document() for fault in faults],
         **view.moves_document(driver),
         "degraded_objects": view.degraded_objects_document(statuses),
+        "deliveries": view.deliveries_document(statuses),
         "nodes": [view.node_document(node, members.get(node.node), statuses) for node in statuses],
     }
     is_down = cluster.is_local and not any(node.pid for node in statuses)
@@ -449,6 +450,7 @@ async def status(cluster: ClusterHandle, output: Output) -> None:
             *view.moves_text(driver),
             *view.stalls_text(statuses),
             *view.degraded_objects_text(statuses),
+            *view.deliveries_text(statuses),
             *view.faults_text(faults),
         ]
         if leader_count < shard_count:

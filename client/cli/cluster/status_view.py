@@ -20,6 +20,8 @@ import time
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 
+from google.protobuf.message import Message
+
 from tenfold.client.cli.values import JsonObject
 from tenfold.cluster.faults.handles import ActiveFault
 from tenfold.cluster.formats.counts import format_count
@@ -34,11 +36,13 @@ from tenfold.cluster.ring.placement import Planner
 from tenfold.cluster.ring.ring import hash_range
 from tenfold.cluster.ring.shard_map import data_shards, shards_on
 from tenfold.cluster.ring.zones import critical_zones, zones_of
+from tenfold.cluster.telemetry.deliveries import describe_deliveries, list_backlogs, list_discarded
 from tenfold.cluster.telemetry.shards import ShardRates
 from tenfold.cluster.topology import Topology
 from tenfold.cluster.types import META_SHARD, CatchUpPhase
 from tenfold.proto.gen import meta_pb2, node_pb2
 
+DELIVERY_LINES_MAX = 10
 STATUS_COLUMNS = (
     "node",
     "zone",
@@ -295,6 +299,27 @@ def pending_reset_text(pending_reset: JsonObject | None) -> list[str]:
         f"a reset is pending{obstacle}",
         "  it deletes all data as soon as it can, and writes are refused until then; `tenfold up` waits for it",
     ]
+
+
+def deliveries_document(statuses: Sequence[NodeStatus]) -> JsonObject:
+    """Return the overdue work between shards, and the messages that were discarded for lack of a destination."""
+    replies = [status.reply for status in statuses if status.reply is not None]
+
+    def fields(message: Message) -> JsonObject:
+        return {field.name: getattr(message, field.name) for field in message.DESCRIPTOR.fields}
+
+    return {
+        "backlogs": [fields(backlog) for backlog in list_backlogs(replies)],
+        "discarded": [fields(discarded) for discarded in list_discarded(replies)],
+    }
+
+
+def deliveries_text(statuses: Sequence[NodeStatus]) -> list[str]:
+    """Return a line for each backlog between shards, and for each destination whose messages were discarded."""
+    lines = describe_deliveries([status.reply for status in statuses if status.reply is not None])
+    if len(lines) > DELIVERY_LINES_MAX:
+        return [*lines[:DELIVERY_LINES_MAX], f"and {len(lines) - DELIVERY_LINES_MAX} more; `--json` lists all"]
+    return lines
 
 
 def faults_text(faults: Sequence[ActiveFault]) -> list[str]:

@@ -34,6 +34,11 @@ export function workingLeader(shard) {
   return hasMajority(shard) ? shard.leader : "";
 }
 
+/** Return a sentence for each backlog between shards, and for each destination whose messages were discarded. */
+export function deliveryProblems() {
+  return store.cluster.nodes.flatMap((node) => node.sample.delivery_problems);
+}
+
 /** Summarise the cluster in a tone and a few words. */
 export function clusterHealth() {
   if (!store.connected) return { tone: "muted", text: "Disconnected" };
@@ -51,5 +56,6 @@ export function clusterHealth() {
   if (notUp.length === 1) return { tone: "warning", text: `Serving, with ${notUp[0].name} ${notUp[0].status}` };
   if (notUp.length) return { tone: "warning", text: `Serving, without ${notUp.length} nodes` };
   if (faults.length) return { tone: "warning", text: `Serving, with ${plural(faults.length, "fault")}` };
+  if (deliveryProblems().length) return { tone: "warning", text: "Serving, with undelivered messages" };
   return { tone: "good", text: "Healthy" };
 }

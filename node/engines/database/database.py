@@ -119,6 +119,7 @@ class Database:
         self.stores: dict[str, StoreProtocol] = {}
         self._unusable_reasons: dict[str, str] = {}
         self._may_need_migration = True
+        self._now_ms = 0  # the time of the running operation
         self.sql(CREATE_VERSION_TABLE)
         migrate(connection, "txn", (self.schema,))  # "txn" is the stored name of this class's own schema.
         self._open_stores(connection)
@@ -172,6 +173,7 @@ class Database:
         A TenfoldError gets the operation's position as the detail `failed`. Any other exception gets the store's name
         as a note.
         """
+        self._now_ms = now_ms
         results: list[bytes] = []
         name = ""
         store = None  # None while `name` is another state machine.
@@ -265,6 +267,7 @@ class Database:
 
     def enqueue_outbox(self, op: TxnOp) -> None:
         """Schedule `op` to run in the shard of its key after this transaction commits, exactly once and in order."""
+        op.enqueued_ms = self._now_ms
         row = op.SerializeToString()
         self.written_bytes += len(row)
         self.sql("INSERT INTO outbox(op) VALUES(?)", (row,))

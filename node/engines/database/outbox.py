@@ -53,6 +53,20 @@ class OutboxReader:
             if not answer.numbers:
                 self._numbers_by_target.clear()
 
+    def oldest_entry(self) -> TxnOp | None:
+        """Return the oldest entry, or None if the outbox is empty."""
+        op = self._sql("SELECT op FROM outbox ORDER BY number LIMIT 1").get
+        return None if op is None else TxnOp.FromString(op)
+
+    def count_by_target(self, shard_count: int) -> Iterator[tuple[int, int, TxnOp]]:
+        """Yield each target with the number of its entries, and its oldest.
+
+        The numbers are too low until the index is complete, which the deliveries bring about.
+        """
+        self._update_index(shard_count)
+        for target, numbers in sorted(self._numbers_by_target.items()):
+            yield target, len(numbers), TxnOp.FromString(self._read(numbers[0]) or b"")
+
     def _entries_except(self, skipped: Container[int]) -> Iterator[tuple[int, bytes]]:
         """Yield the number and the operation of the indexed entries for all other targets, oldest first."""
         wanted = [numbers for target, numbers in self._numbers_by_target.items() if target not in skipped]

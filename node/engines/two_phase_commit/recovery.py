@@ -17,14 +17,17 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from enum import Enum, auto
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, Protocol, cast
 
 import structlog
 
 from tenfold.cluster.periodic import until_due, wait_until_due
 from tenfold.cluster.ports import ReadView
+from tenfold.cluster.telemetry.deliveries import BacklogKind
 from tenfold.node.engines.database.machine import SqlMachine
 from tenfold.node.engines.host import HostNode
+from tenfold.node.engines.two_phase_commit.backlogs import Backlogs
 from tenfold.node.replication.replica import Replica
 from tenfold.node.replication.state_machine.interface import StateMachine
 from tenfold.proto.gen.txn_pb2 import Intent, TxnAnswer, TxnQuery
@@ -81,7 +84,11 @@ class Cleanup(NamedTuple):
     primary: int
 
 
-RunningCleanups = dict[Cleanup, asyncio.Task[None]]
+class Background(NamedTuple):
+    """The cleanups that outlast their sweep, and where they report their errors."""
+
+    tasks: dict[Cleanup, asyncio.Task[None]]
+    backlogs: Backlogs
 
 
 class ReportsUnfinishedWork(Protocol):
@@ -106,7 +113,8 @@ Observations = dict[tuple[int, str], Observation]
 async def sweep(node: HostNode, get_client: GetClient) -> None:
     """Sweep forever. When nothing is unfinished, sleep until a shard may have changed."""
     observations: Observations = {}
-    running: RunningCleanups = {}
+    background = Background({}, Backlogs(node))
+    node.reports.status["backlogs"] = background.backlogs.report
     now = asyncio.get_running_loop().time
     next_full_sweep_at = 0.0
     try:
@@ -115,10 +123,10 @@ async def sweep(node: HostNode, get_client: GetClient) -> None:
             is_full_sweep = now() >= next_full_sweep_at
             if is_full_sweep:
                 next_full_sweep_at = now() + until_due(now(), FULL_SWEEP_INTERVAL_S)
-            if not await sweep_once(node, get_client, observations, full=is_full_sweep, running=running):
+            if not await sweep_once(node, get_client, observations, full=is_full_sweep, background=background):
                 await node.ready_loop.wait_for_activity(until_due(now(), FULL_SWEEP_INTERVAL_S))
     finally:
-        for task in running.values():
+        for task in background.tasks.values():
             task.cancel()
 
 
@@ -128,14 +136,14 @@ async def sweep_once(
     observations: Observations,
     *,
     full: bool = True,
-    running: RunningCleanups | None = None,
+    background: Background | None = None,
 ) -> bool:
     """Clean up overdue work in the shards that this node leads. Return whether any work was unfinished.
 
     Without `full`, only the shard databases are checked. `observations` is updated for the next sweep. The cleanups
-    are added to `running`, unless they still run there. Without that argument, the call waits for them.
+    are added to `background`, unless they still run there. Without that argument, the call waits for them.
     """
-    tasks: RunningCleanups = {} if running is None else running
+    tasks, backlogs = background or Background({}, Backlogs(node))
     any_unfinished = False
     for shard, replica in list(node.shards.replicas.items()):
         if not replica.leading:
@@ -151,8 +159,8 @@ async def sweep_once(
                 overdue = (work for work, sweeps in observation.sweeps_left.items() if sweeps <= 0)
                 for cleanup, ids in _group_into_cleanups(shard, service, overdue).items():
                     if cleanup not in tasks or tasks[cleanup].done():
-                        tasks[cleanup] = asyncio.create_task(_clean_up(get_client, cleanup, ids))
-    if running is None:
+                        tasks[cleanup] = asyncio.create_task(_clean_up(get_client, cleanup, ids, backlogs))
+    if background is None:
         await asyncio.gather(*tasks.values())
     return any_unfinished
 
@@ -197,19 +205,22 @@ def _group_into_cleanups(shard: int, service: str, unfinished: Iterable[Work]) -
     return cleanups
 
 
-async def _clean_up(get_client: GetClient, cleanup: Cleanup, ids: list[bytes], *, waits_for_all: bool = False) -> None:
+async def _clean_up(
+    get_client: GetClient, cleanup: Cleanup, ids: list[bytes], backlogs: Backlogs | None = None
+) -> None:
     """Have a client finish the work with these IDs. An error is only logged: a later sweep retries.
 
-    With `waits_for_all`, the delivery of an outbox also waits for slow targets.
+    A sweep passes `backlogs`, which gets the errors. Otherwise the delivery of an outbox waits for slow targets too.
     """
     shard = cleanup.shard
     try:
         client = await get_client()
         match cleanup.kind:
-            case Kind.OUTBOX_ENTRY if waits_for_all:
-                await client.txn.deliver_outbox(shard)
+            case Kind.OUTBOX_ENTRY if backlogs is not None:
+                on_error = partial(backlogs.note_failure, BacklogKind.DELIVERIES, shard)
+                await client.txn.deliver_to_reachable_shards(shard, on_error)
             case Kind.OUTBOX_ENTRY:
-                await client.txn.deliver_to_reachable_shards(shard)
+                await client.txn.deliver_outbox(shard)
             case Kind.INTENT:
                 intents = [Intent(id=txn_id, home=cleanup.primary) for txn_id in ids]
                 await client.txn.resolve_intents(shard, intents, abort_after_s=0)
@@ -219,6 +230,8 @@ async def _clean_up(get_client: GetClient, cleanup: Cleanup, ids: list[bytes], *
                 await getattr(client, cleanup.service).sweep(shard)
     except Exception as error:
         log.warning("cleanup failed", shard=shard, error=str(error))
+        if cleanup.kind is Kind.INTENT and backlogs is not None:
+            backlogs.note_failure(BacklogKind.TRANSACTIONS, shard, cleanup.primary, error)
 
 
 async def finish_now(replica: Replica, get_client: GetClient) -> bool:
@@ -234,6 +247,6 @@ async def finish_now(replica: Replica, get_client: GetClient) -> bool:
         unfinished = _list_unfinished_work(machine, replica)
         unfinished.pop(Work(Kind.EXPIRED_DECISIONS), None)
         cleanups = _group_into_cleanups(replica.shard, service, unfinished).items()
-        await asyncio.gather(*(_clean_up(get_client, cleanup, ids, waits_for_all=True) for cleanup, ids in cleanups))
+        await asyncio.gather(*(_clean_up(get_client, cleanup, ids) for cleanup, ids in cleanups))
         had_work |= is_database and bool(unfinished)
     return had_work

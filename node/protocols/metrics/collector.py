@@ -19,6 +19,7 @@ from tenfold.node.app import Node
 from tenfold.node.protocols.endpoints.registry import Endpoints
 from tenfold.node.protocols.metrics.readiness import readiness_problems
 from tenfold.node.replication.replica import Replica
+from tenfold.proto.gen.node_pb2 import StatusReply
 
 PREFIX = "tenfold_"
 BUCKET_LABELS = (*map(str, BOUNDS_S), "+Inf")
@@ -43,6 +44,7 @@ class NodeCollector:
         yield from _raft_metrics(node)
         yield from _peer_metrics(node)
         yield from _storage_metrics(node)
+        yield from _delivery_metrics(node)
         yield _fault_metric(node)
 
 
@@ -120,6 +122,23 @@ def _storage_metrics(node: Node) -> Iterator[Metric]:
     yield _histogram("wal_fsync_duration_seconds", "Time to make a round of log writes durable.", {(): fsync})
     yield _gauge("wal_size_bytes", "Size of the write-ahead log on disk.", {(): node.log.disk_bytes})
     yield _gauge("disk_full", "1 while the node waits for free disk space.", {(): node.ready_loop.disk_full})
+
+
+def _delivery_metrics(node: Node) -> Iterator[Metric]:
+    """Yield the overdue work and the discarded messages of the shards that this node leads."""
+    status = node.reports.status.get("backlogs", StatusReply)()
+    labels = ["kind", "shard", "target_shard", "cause"]
+    backlogs = {
+        (backlog.kind, str(backlog.shard), str(backlog.target_shard), backlog.cause): backlog
+        for backlog in status.backlogs
+    }
+    lengths = {key: backlog.length for key, backlog in backlogs.items()}
+    ages = {key: backlog.age_s for key, backlog in backlogs.items()}
+    yield _gauge("backlog_length", "Overdue deliveries or transactions that wait for another shard.", lengths, labels)
+    yield _gauge("backlog_age_seconds", "How long the oldest of them has waited.", ages, labels)
+    discarded = {(str(messages.shard), messages.destination): messages.count for messages in status.discarded}
+    help_text = "Messages whose destination did not exist."
+    yield _counter("deliveries_discarded", help_text, discarded, ["shard", "destination"])
 
 
 def _fault_metric(node: Node) -> Metric:

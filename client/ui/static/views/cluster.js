@@ -1,7 +1,7 @@
 // The Cluster view: the nodes, the hash ring with the key lookup, the grid of replicas, and the latest events.
 
 import { actionButton, card, emptyState, eventList, nodeName, statusBadge } from "../components.js";
-import { plural, shardName, workingLeader } from "../health.js";
+import { deliveryProblems, plural, shardName, workingLeader } from "../health.js";
 import { keyField, lookup } from "../lookup.js";
 import { clockwiseStrip } from "../positions.js";
 import { h } from "../render.js";
@@ -10,6 +10,7 @@ import { replicaGrid } from "./grid.js";
 import { hashRing } from "./ring.js";
 
 const EVENTS_SHOWN = 6;
+const DELIVERY_PROBLEMS_SHOWN = 4;
 const ROUTINE_EVENTS = ["election started", "leader stepped down"]; // every change of leader has them
 
 function nodeFacts(node) {
@@ -69,6 +70,22 @@ function stoppedBanner() {
   );
 }
 
+function deliveryBanner() {
+  const problems = deliveryProblems();
+  if (!problems.length) return null;
+  const hidden = problems.length - DELIVERY_PROBLEMS_SHOWN;
+  const lines = problems.slice(0, DELIVERY_PROBLEMS_SHOWN).concat(hidden > 0 ? [`and ${hidden} more`] : []);
+  return h(
+    "div",
+    { class: "banner tone-warning", role: "status", "aria-label": "Deliveries" },
+    h(
+      "div",
+      {},
+      lines.map((line) => h("div", {}, line)),
+    ),
+  );
+}
+
 function lookupResult() {
   const { location } = lookup;
   const shard = location && store.cluster.shards.find((candidate) => candidate.shard === location.shard);
@@ -110,6 +127,7 @@ export function clusterView() {
     store.cluster.is_local && nodes.every((node) => node.status === "down") && stoppedBanner(),
     store.cluster.postgres.has_lost_primary &&
       h("p", { class: "banner tone-bad" }, "Postgres has no primary. Its connections broke, and new ones wait."),
+    deliveryBanner(),
     h("ul", { class: "nodes", "aria-label": "Nodes" }, nodes.map(nodeCard), addNode),
     shards.length
       ? h("div", { class: "placement" }, ringCard(), replicaGrid(lookup.location?.shard))
