@@ -88,8 +88,6 @@ QUEUE_LENGTH_MAX = 1 << 40
 """The highest allowed `max_length`."""
 RECEIVE_COUNT_MAX = 1000
 """The most messages that one call may receive."""
-REDRIVE_HOPS = 2
-"""The outboxes that a redriven message may pass: to its queue's first partition, and then to that of its group."""
 
 
 class Queue(StoreClient[QueueOp, QueueOpResult, QueueQuery, QueueStates]):
@@ -296,15 +294,12 @@ class Queue(StoreClient[QueueOp, QueueOpResult, QueueQuery, QueueStates]):
         afterwards.
         """
         with self._context.within(deadline_s):
-            moved = await self._requests.run_to_completion(
+            moves = await self._requests.run_to_completion(
                 QueueOp.REDRIVE, queue_name(queue), must_exist=False, destination=to
             )
-            shards = range(1, self._transactions.shards + 1) if moved else ()
-            # Deliver the outboxes now, so that the messages have arrived on return.
             with suppress(TenfoldError):  # If this fails, the leaders deliver their outboxes later.
-                for _ in range(REDRIVE_HOPS):
-                    await asyncio.gather(*(self._transactions.deliver_outbox(shard) for shard in shards))
-            return moved
+                await self._requests.deliver_moved(queue, moves)
+            return sum(move.count for move in moves)
 
     # -- messages ------------------------------------------------------------------------------------------------------
 

@@ -64,16 +64,16 @@ class QueueRequests(StoreClient[QueueOp, QueueOpResult, QueueQuery, QueueStates]
 
     async def run_to_completion(
         self, kind: QueueOp.Kind.ValueType, queue: str, *, must_exist: bool = True, destination: str = ""
-    ) -> int:
-        """Repeat a PURGE, DROP or REDRIVE in each partition until it is done. Return how many messages were moved.
+    ) -> list[QueueOpResult]:
+        """Repeat a PURGE, DROP or REDRIVE in each partition until it is done. Return the results that moved messages.
 
         With `must_exist`, a missing queue fails with CONDITION_FAILED. `destination` is the target queue of a REDRIVE;
         if it is empty, each dead letter returns to its source queue. Only a REDRIVE moves messages, so the others
-        return 0.
+        return none.
         """
         await self.refresh_partitions(queue)
         first_key = queue.encode()
-        moved = 0
+        moves = []
         # The first partition goes last, because it is where a retry finds out about the others.
         for key in sorted(self._router.rotated_keys(queue), key=lambda key: key == first_key):
             fail_if_missing = must_exist and key == first_key
@@ -81,13 +81,37 @@ class QueueRequests(StoreClient[QueueOp, QueueOpResult, QueueQuery, QueueStates]
             step = build_queue_op(kind, queue, key=key, known=fail_if_missing, other=destination)
             while True:
                 result = await self.run_one(step)
-                moved += result.count
+                if result.count:
+                    moves.append(result)
                 has_more = result.left
                 if not has_more:
                     break
                 # `id` is the newest message to include, so messages that are sent meanwhile stay.
                 step = build_queue_op(kind, queue, key=key, id=result.id, after_id=result.after_id, other=destination)
-        return moved
+        return moves
+
+    async def deliver_moved(self, queue: str, moves: Sequence[QueueOpResult]) -> None:
+        """Wait until the messages that a redrive has moved out of `queue` have arrived. Only their shards are needed.
+
+        A message passes up to two outboxes: to its new queue's first partition, and then to that of its group.
+        """
+        transactions = self._transactions
+
+        def shards_of(name: str) -> list[int]:
+            return sorted(map(transactions.shard_of, self._router.rotated_keys(name)))
+
+        if not all(move.targets for move in moves):  # A leader up to 0.10.0 does not name them.
+            all_shards = range(1, transactions.shards + 1)
+            for _ in range(2):
+                await transactions.deliver_between(all_shards, all_shards)
+            return
+        first_shards = {target: transactions.shard_of(target.encode()) for move in moves for target in move.targets}
+        if first_shards:
+            await transactions.deliver_between(shards_of(queue), set(first_shards.values()))
+        for target, first_shard in first_shards.items():
+            await self.refresh_partitions(target)
+            if len(partition_shards := shards_of(target)) > 1:
+                await transactions.deliver_between([first_shard], partition_shards)
 
     async def ack_batch(self, messages: Sequence[Message]) -> None:
         """Acknowledge messages of the same partition and receive count in one operation. Errors are ignored.

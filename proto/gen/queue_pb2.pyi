@@ -397,6 +397,7 @@ class QueueOpResult(_message.Message):
     PARTITIONS_FIELD_NUMBER: _builtins.int
     TOO_LONG_FIELD_NUMBER: _builtins.int
     AFTER_ID_FIELD_NUMBER: _builtins.int
+    TARGETS_FIELD_NUMBER: _builtins.int
     found: _builtins.bool
     """DELETE, CHANGE: the receipt was valid; SEND: the message is a duplicate"""
     id: _builtins.int
@@ -417,6 +418,10 @@ class QueueOpResult(_message.Message):
     """REDRIVE, SET: the next batch need not skip the messages up to this one again"""
     @_builtins.property
     def messages(self) -> _containers.RepeatedCompositeFieldContainer[Global___QueueMessage]: ...
+    @_builtins.property
+    def targets(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """REDRIVE: the queues to which messages were moved; 0.10.0 omits them"""
+
     def __init__(
         self,
         *,
@@ -430,10 +435,11 @@ class QueueOpResult(_message.Message):
         partitions: _builtins.int = ...,
         too_long: _builtins.bool = ...,
         after_id: _builtins.int = ...,
+        targets: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["after_id", b"after_id", "count", b"count", "found", b"found", "id", b"id", "left", b"left", "messages", b"messages", "partitions", b"partitions", "put_off", b"put_off", "too_long", b"too_long", "wait_ms", b"wait_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after_id", b"after_id", "count", b"count", "found", b"found", "id", b"id", "left", b"left", "messages", b"messages", "partitions", b"partitions", "put_off", b"put_off", "targets", b"targets", "too_long", b"too_long", "wait_ms", b"wait_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -111,6 +111,19 @@ async def test_a_call_that_empties_the_outbox_waits_for_a_slow_target():
 
 
 @pytest.mark.long
+async def test_a_redrive_waits_only_for_its_own_messages():
+    async with DeliveryWorld() as world, world.client() as client:
+        parked, jobs = name_in(world.source, "parked"), name_in(world.healthy, "jobs")
+        await world.crash(world.victim)
+        client.txn.start_outbox_delivery = lambda *shards: None
+        await fail_jobs(client, name_in(world.source, "mails"), name_in(world.lost, "stuck"), BODIES)
+        await client.queue.send(parked, "job")
+        async with asyncio.timeout(1):
+            assert await client.queue.redrive(parked, to=jobs) == 1
+        assert (await client.queue.receive(jobs)).body == b"job"
+
+
+@pytest.mark.long
 async def test_abandoned_transaction_is_resolved_behind_work_for_a_shard_that_is_down():
     async with DeliveryWorld() as world, world.client() as client:
         await world.crash(world.victim)
