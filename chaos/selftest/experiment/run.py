@@ -111,10 +111,11 @@ async def run(options: Options, directory: Path, progress: Progress) -> Outcome:
                 prepare_for_power_cuts(cluster.launcher, sync=options.sync)
             if options.small_limits:
                 use_small_limits(cluster.launcher, options.seed, options.storage_scale)
-            if options.bug:
-                _plant_bug(options.bug, cluster, stack)
             twin = create_twin(options)
-            await run_together(_start(side, stack) for side in (cluster, twin) if side is not None)
+            sides = [side for side in (cluster, twin) if side is not None]
+            if options.bug:  # A real regression would be in the twin too.
+                _plant_bug(options.bug, sides, stack)
+            await run_together(_start(side, stack) for side in sides)
             try:
                 await _Experiment(cluster, options, directory, progress, twin).record_history(timeline)
             except RecoveryError as error:
@@ -151,12 +152,13 @@ async def _start(cluster: LocalCluster, stack: AsyncExitStack) -> None:
     await stack.enter_async_context(cluster)
 
 
-def _plant_bug(name: str, cluster: LocalCluster, stack: AsyncExitStack) -> None:
+def _plant_bug(name: str, clusters: list[LocalCluster], stack: AsyncExitStack) -> None:
     """Make the nodes that start from now on run with a bug, and this process too until `stack` is closed."""
     from tenfold.chaos.selftest.bugs.catalogue import ALL_BUGS  # It imports most of the node.
     from tenfold.chaos.selftest.bugs.patch import inject_bug
 
-    cluster.launcher.wrapper = wrapper_for(name)
+    for cluster in clusters:
+        cluster.launcher.wrapper = wrapper_for(name)
     stack.enter_context(inject_bug(ALL_BUGS[name]))
 
 
