@@ -4,6 +4,8 @@ A planted bug is a deliberate mistake that is patched into the production code. 
 bug counts as found when a seed fails with the bug and passes without it. A run fails if an oracle (a checker of an
 invariant) reports a violation, or if the cluster does not recover after the faults.
 
+The seed that `bug_seeds.py` has recorded for a bug runs first.
+
 Each seed has a fault profile, a mix of related faults, and a bug may name the profile that suits it. Seeds of that
 profile are preferred, which only makes the search faster; `--from-one` turns that off.
 
@@ -12,23 +14,26 @@ The simulator is imported inside the functions so that `tenfold --help` starts q
 
 from __future__ import annotations
 
+import asyncio
+import math
 import re
 import time
-from collections.abc import Iterator, Sequence
-from itertools import count
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import count, islice
 from typing import TYPE_CHECKING, Annotated
 
 import msgspec
 import typer
 
 from tenfold.chaos.base.verdicts import Verdict
+from tenfold.chaos.selftest.sim.bug_seeds import Record, digest_of_code, read_records, write_records
 from tenfold.client.cli.output import Exit, Output, note
 from tenfold.cluster.errors import invalid
 
 if TYPE_CHECKING:
     from tenfold.chaos.selftest.bugs.patch import Bug
     from tenfold.chaos.selftest.sim.case import Case
-    from tenfold.chaos.selftest.sim.run import SeedResult
+    from tenfold.chaos.selftest.sim.run import Options, SeedResult
 
 DURATION_S = 12.0
 """For how many simulated seconds each run injects faults."""
@@ -50,16 +55,19 @@ class Finding(msgspec.Struct):
 
     `what` describes the bug, and `seconds` is the search time. `seed` is the seed that found it, `reason` is the first
     violation of that run, and `oracle` names the checker that reported it. If the bug was not found, `seed` is None
-    and the other two are empty.
+    and the other two are empty. `tried` counts the seeds of the search. `stale` says what is wrong with the bug's
+    recorded seed, if anything.
     """
 
     name: str
     what: str
-    found: bool
-    seed: int | None
-    seconds: float
-    oracle: str
-    reason: str
+    found: bool = False
+    seed: int | None = None
+    seconds: float = 0.0
+    oracle: str = ""
+    reason: str = ""
+    tried: int = 0
+    stale: str = ""
 
 
 def bugs(
@@ -80,33 +88,78 @@ def bugs(
         bool,
         typer.Option(
             "--from-one",
-            help="Try the seeds in order from 1 instead of preferring the fault profile that suits the bug.",
+            help="Try the seeds in order from 1 instead of the recorded seed and the bug's fault profile.",
+        ),
+    ] = False,
+    check: Annotated[
+        bool,
+        typer.Option("--check", help="Run only each bug's recorded seed, and exit with 1 if one is stale or missing."),
+    ] = False,
+    record: Annotated[
+        bool,
+        typer.Option(
+            "--record", help="Save each bug's seed and check in the source tree. The same command resumes the work."
         ),
     ] = False,
 ) -> int:
     """Check that the simulator finds deliberately injected bugs.
 
-    Each bug in the catalogue is patched into the code in turn, and seeds run until one fails. The exit code is 1 if a
-    bug was not found.
+    Each bug in the catalogue is patched into the code in turn. Its recorded seed runs first. If that is stale, the
+    command says so, and other seeds run until one fails. The exit code is 1 if a bug was not found.
     """
+    if check and (record or from_one):
+        raise invalid("check", "it runs only recorded seeds, so it cannot be combined with --record or --from-one")
+    if record and from_one:
+        raise invalid("record", "it resumes the usual order of seeds, so it cannot be combined with --from-one")
+    selected = select_bugs(only)
+    records = read_records()
+    code = digest_of_code() if record else None
     findings: list[Finding] = []
     baseline = Baseline()
-    for bug in select_bugs(only):
-        finding = search(bug._replace(profile="") if from_one else bug, seconds, jobs=jobs, baseline=baseline)
+    for bug in selected:
+        known = records.get(bug.name, Record())
+        if from_one:
+            finding = search(bug, count(1), seconds, jobs=jobs, baseline=baseline)
+        elif known.seed is not None and known.code == code:
+            finding = Finding(bug.name, bug.description, found=True, seed=known.seed, oracle=known.check)
+        else:
+            finding = try_recorded_seed(bug, known, baseline)
+            if finding.stale:
+                note(f"{bug.name}: {'stale: ' if known.seed is not None else ''}{finding.stale}")
+            skipped = known.tried if record else 0
+            if not finding.found and not check:
+                seeds = islice(seeds_in_search_order(bug.profile), skipped, None)
+                searched = search(bug, seeds, seconds, jobs=jobs, baseline=baseline)
+                finding = msgspec.structs.replace(searched, stale=finding.stale)
+            if code is not None:
+                tried = 0 if finding.found else skipped + finding.tried
+                _save(bug.name, Record(finding.seed, finding.oracle, tried, code))
         findings.append(finding)
         outcome = f"seed {finding.seed}, {finding.oracle}" if finding.found else "NOT FOUND"
         note(f"{bug.name}: {outcome}, {finding.seconds:.1f} s")
-    _print_findings(output, findings)
-    return Exit.OK if all(finding.found for finding in findings) else Exit.FAILED
+    _print_findings(output, findings, is_recorded=record)
+    return Exit.OK if all(finding.found and not (check and finding.stale) for finding in findings) else Exit.FAILED
 
 
-def _print_findings(output: Output, findings: Sequence[Finding]) -> None:
+def _save(name: str, record: Record) -> None:
+    """Write one bug's record, and drop those of bugs that no longer exist."""
+    from tenfold.chaos.selftest.bugs.catalogue import CATALOGUE
+
+    try:
+        write_records({known: row for known, row in (read_records() | {name: record}).items() if known in CATALOGUE})
+    except OSError as error:
+        raise invalid("record", f"{error.filename}: {error.strerror}") from None
+
+
+def _print_findings(output: Output, findings: Sequence[Finding], *, is_recorded: bool) -> None:
     """Print a table with one row for each bug, or the same as JSON."""
     missing = [finding.name for finding in findings if not finding.found]
     found_count = len(findings) - len(missing)
     footer = f"{found_count} of {len(findings)} found"
     if missing:
         footer += f"; missing: {', '.join(missing)}"
+    if not is_recorded and (stale := [finding.name for finding in findings if finding.stale]):
+        footer += f"\nrecord new seeds with: tenfold sim bugs --record --only {','.join(stale)}"
     document = {"bugs": msgspec.to_builtins(findings), "found": found_count, "of": len(findings)}
     columns = ("bug", "description", "found", "seed", "seconds", "checker")
     rows = [
@@ -128,26 +181,28 @@ def select_bugs(only: str) -> list[Bug]:
 
 
 class Baseline:
-    """Runs seeds on the unmodified code, and caches the results."""
+    """Runs cases on the unmodified code, and caches the results."""
 
     def __init__(self) -> None:
-        self._passes: dict[tuple[int, str, str], bool] = {}  # by (seed, faults, workload)
+        self._passes: dict[Options, bool] = {}
 
-    def passes(self, seed: int, bug: Bug) -> bool:
-        """Return whether the seed passes without the bug, under the bug's faults and workload."""
+    def passes(self, case: Case) -> bool:
+        """Return whether the case passes without its bug."""
         from tenfold.chaos.selftest.sim.jobs import run_in_worker
 
-        key = (seed, bug.faults, bug.workload)
-        if key not in self._passes:
-            # Use a worker, because with several jobs this thread is already running an event loop.
-            clean = run_in_worker(_case_for(seed, bug, with_bug=False))
-            self._passes[key] = clean.verdict == Verdict.OK
-            if not self._passes[key]:
-                note(f"seed {seed} also fails without the injected bug")
-        return self._passes[key]
+        if case.options not in self._passes:
+            clean = msgspec.structs.replace(case, bug="")
+            # With several jobs, this thread is already running an event loop.
+            result = run_in_worker(clean) if asyncio._get_running_loop() else clean.run()
+            self._passes[case.options] = result.verdict == Verdict.OK
+            if result.verdict != Verdict.OK:
+                note(
+                    f"seed {result.seed} also fails without the injected bug: {_summarise_first_reason(result.reasons)}"
+                )
+        return self._passes[case.options]
 
 
-def search(bug: Bug, seconds: float, *, jobs: int = 1, baseline: Baseline) -> Finding:
+def search(bug: Bug, seeds: Iterable[int], seconds: float, *, jobs: int = 1, baseline: Baseline) -> Finding:
     """Run seeds until one finds the bug or `seconds` are used up: CPU time with one job, real time with several.
 
     A failing seed counts only if `baseline` says that it passes without the bug. Raises AssertionError if the bug's
@@ -157,42 +212,44 @@ def search(bug: Bug, seconds: float, *, jobs: int = 1, baseline: Baseline) -> Fi
 
     clock = time.process_time if jobs == 1 else time.monotonic
     started = clock()
-    failures: list[SeedResult] = []  # `on_result` adds at most one, which ends the search
+    finding = Finding(bug.name, bug.description)
     baseline_s = 0.0  # time spent on the unmodified code, which does not count as search time
 
     def cases() -> Iterator[Case]:
         """Yield a case for each seed until one has failed or the time is used up."""
-        for seed in seeds_in_search_order(bug.profile):
-            if failures or clock() - started - baseline_s >= seconds:
+        for seed in seeds:
+            if finding.found or clock() - started - baseline_s >= seconds:
                 return
-            yield _case_for(seed, bug)
+            yield case_for(seed, bug)
 
     def on_result(case: Case, result: SeedResult) -> None:
         """Keep the first failing result whose seed passes without the bug."""
         nonlocal baseline_s
-        if result.verdict not in FAILING_VERDICTS or failures:
+        finding.tried += 1
+        if result.verdict not in FAILING_VERDICTS or finding.found:
             return
         check_patch(bug, result.reasons)
         baseline_started = clock()
-        if baseline.passes(result.seed, bug):
-            failures.append(result)
+        if baseline.passes(case):
+            finding.found, finding.seed = True, result.seed
+            finding.oracle, finding.reason = result.failure_kind or "", _summarise_first_reason(result.reasons)
         baseline_s += clock() - baseline_started
 
     run_cases(cases(), jobs, on_result)
-    search_s = round(clock() - started - baseline_s, 1)
-    if not failures:
-        return Finding(bug.name, bug.description, found=False, seed=None, seconds=search_s, oracle="", reason="")
-    (failure,) = failures
-    reason = _summarise_first_reason(failure.reasons)
-    return Finding(
-        bug.name,
-        bug.description,
-        found=True,
-        seed=failure.seed,
-        seconds=search_s,
-        oracle=failure.failure_kind or "",
-        reason=reason,
-    )
+    finding.seconds = round(clock() - started - baseline_s, 1)
+    return finding
+
+
+def try_recorded_seed(bug: Bug, record: Record, baseline: Baseline) -> Finding:
+    """Run only the recorded seed. The finding is `stale` unless that finds the bug with the recorded check."""
+    if record.seed is None:
+        return Finding(bug.name, bug.description, stale="no seed is recorded")
+    finding = search(bug, [record.seed], math.inf, baseline=baseline)
+    if not finding.found:
+        finding.stale = f"the recorded seed {record.seed} no longer finds it"
+    elif finding.oracle != record.check:
+        finding.stale = f"in the recorded seed {record.seed}, {finding.oracle!r} reports it instead of {record.check!r}"
+    return finding
 
 
 def seeds_in_search_order(profile: str) -> Iterator[int]:
@@ -206,7 +263,7 @@ def seeds_in_search_order(profile: str) -> Iterator[int]:
         yield next(hinted if takes_hinted else others)
 
 
-def _case_for(seed: int, bug: Bug, *, with_bug: bool = True) -> Case:
+def case_for(seed: int, bug: Bug) -> Case:
     """Return the case that runs a seed with the bug's faults and workload."""
     from tenfold.chaos.nemesis.catalog import FAULTS
     from tenfold.chaos.selftest.sim.case import Case
@@ -217,7 +274,7 @@ def _case_for(seed: int, bug: Bug, *, with_bug: bool = True) -> Case:
     has_long_fault = any(kind in FAULTS and FAULTS[kind].is_long for kind in kinds)
     duration_s = LONG_DURATION_S if has_long_fault else DURATION_S
     options = Options(seed=seed, duration_s=duration_s, kinds=kinds, workload=bug.workload)
-    return Case(options, bug.name if with_bug else "")
+    return Case(options, bug.name)
 
 
 def check_patch(bug: Bug, reasons: Sequence[str]) -> None:

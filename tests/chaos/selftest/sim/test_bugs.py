@@ -31,10 +31,8 @@ def test_every_bug_prefers_a_fault_profile_that_exists():
     ],
 )
 def test_a_failure_has_the_kind_of_the_check_that_found_it(bug, kind):
-    result = find_bug(bug, 12.0, range(1, 33))
-    while result.reasons[0].startswith("unsafe commit"):  # In some seeds, an early acknowledgement first causes that.
-        assert result.failure_kind is FailureKind.UNSAFE_COMMIT
-        result = find_bug(bug, 12.0, range(result.seed + 1, 33))
+    # In some seeds, an early acknowledgement first causes an unsafe commit.
+    result = find_bug(bug, 12.0, range(1, 33), unless="unsafe commit")
     assert result.failure_kind is kind
 
 
@@ -56,8 +54,7 @@ def test_the_bug_of_a_guarantee_of_the_cluster_violates_it(bug, guarantee, evide
 @pytest.mark.parametrize("bug", ["forgets-its-promise", "breaks-its-promise"])
 def test_a_rival_campaigns_during_a_lease_with_a_log_that_could_win(bug):
     """That needs the clients' writes to stop, although any node would relay them to the leader."""
-    known_seed = 74  # About one in five seeds of this profile finds these bugs.
-    result = find_bug(bug, 12.0, [known_seed, *islice(seeds_in_search_order("rivals"), 8)])
+    result = find_bug(bug, 12.0, islice(seeds_in_search_order("rivals"), 24))  # About one in five finds these bugs.
     assert result.failure_kind is FailureKind.TWO_LEASES
 
 

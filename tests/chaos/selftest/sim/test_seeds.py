@@ -37,21 +37,6 @@ PROFILE_CYCLE = len(PROFILES) + MIXED_SEEDS_PER_CYCLE
 """This many consecutive seeds cover every fault profile. `make test` runs the first."""
 DETERMINISTIC_FIELDS = ("seed", "verdict", "trace_hash", "operations", "faults", "virtual_s")
 DRAWS = (0.0, 0.3, 0.0)
-KNOWN_FINDING_SEEDS = {
-    "broken-means-dead": (10,),
-    "checksums-say-nothing": (14,),
-    "chunks-are-not-synced": (39, 30),
-    "commits-do-not-wait": (3,),
-    "decisions-are-lost": (1,),
-    "fragments-pile-up": (8,),
-    "groups-take-old-epochs": (5,),
-    "quorums-are-one-too-small": (15,),
-    "reads-between-two-finishes": (8,),
-    "removes-before-promoting": (2,),
-    "streams-let-both-win": (2,),
-    "votes-for-an-older-log": (3,),
-}
-"""Seeds that are tried before the others, which only saves time."""
 
 
 def long(*values):
@@ -314,7 +299,7 @@ def test_a_hole_in_kafkas_exactly_once_shows_as_a_duplicate(name):
 def test_a_bug_is_found(name, workload):
     """One bug for each kind of oracle, two of them in `make test`. `tenfold sim bugs` searches for all."""
     first = 14 if name == "checksums-say-nothing" else 1  # one seed in six meets damage that is read
-    find_bug(name, 12.0, (*KNOWN_FINDING_SEEDS.get(name, ()), *range(first, first + 32)), workload)
+    find_bug(name, 12.0, range(first, first + 32), workload)
 
 
 @pytest.mark.long
@@ -331,14 +316,13 @@ def test_a_bug_is_found(name, workload):
     ],
 )
 def test_a_bug_in_two_phase_commit_is_found(name, evidence):
-    seeds = (*KNOWN_FINDING_SEEDS.get(name, ()), *range(1, 33))
-    check_patch(CATALOGUE[name], find_bug(name, 12.0, seeds, because=evidence).reasons)
+    check_patch(CATALOGUE[name], find_bug(name, 12.0, range(1, 33), because=evidence).reasons)
 
 
 @pytest.mark.long
 def test_a_lock_holder_that_trusts_an_unconfirmed_lease_is_found():
     """About one seed in twelve finds it, and any change of timing changes which."""
-    find_bug("holders-believe-unheard", 12.0, (23, 25, *range(1, 35)), because="its holder relied on it")
+    find_bug("holders-believe-unheard", 12.0, range(1, 35), because="its holder relied on it")
 
 
 @pytest.mark.parametrize("path", ["chaos/selftest/bugs/log.py", "chaos/selftest/services/stream/kafka/bugs.py"])

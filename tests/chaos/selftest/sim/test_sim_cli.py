@@ -3,42 +3,19 @@
 import json
 import shlex
 from itertools import pairwise
-from typing import NamedTuple
 
 import pytest
 
 from tenfold.chaos.selftest.history import read_history
 from tenfold.chaos.selftest.sim import case as cases
 from tenfold.chaos.selftest.sim.case import Case
-from tenfold.chaos.selftest.sim.cli import app
 from tenfold.chaos.selftest.sim.commands import bugs
 from tenfold.chaos.selftest.sim.run import Options
-from tenfold.client.cli.output import run_app
 from tenfold.node.engines.background import log_and_skip_errors
 from tenfold.node.replication.replica import Replica
 
 FAILS_QUICKLY = ("--minutes", "0.1", "--bug", "said-before-synced")
 """Almost every seed, including seed 1, finds this bug within a second."""
-
-
-class CommandResult(NamedTuple):
-    code: int
-    out: str
-    err: str
-
-    def json(self):
-        return json.loads(self.out)
-
-
-@pytest.fixture
-def sim(capsys):
-    """Runs the command in this process."""
-
-    def run(*arguments):
-        code = run_app(app, arguments, name="tenfold sim")
-        return CommandResult(code, *capsys.readouterr())
-
-    return run
 
 
 def test_a_failing_seed_is_reported_with_the_command_that_repeats_it(sim):

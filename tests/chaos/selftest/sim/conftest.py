@@ -1,0 +1,29 @@
+"""The command `tenfold sim` as a fixture."""
+
+import json
+from typing import NamedTuple
+
+import pytest
+
+from tenfold.chaos.selftest.sim.cli import app
+from tenfold.client.cli.output import run_app
+
+
+class CommandResult(NamedTuple):
+    code: int
+    out: str
+    err: str
+
+    def json(self):
+        return json.loads(self.out)
+
+
+@pytest.fixture
+def sim(capsys):
+    """Runs the command in this process."""
+
+    def run(*arguments):
+        code = run_app(app, arguments, name="tenfold sim")
+        return CommandResult(code, *capsys.readouterr())
+
+    return run
