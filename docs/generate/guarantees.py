@@ -9,6 +9,7 @@ from tenfold.chaos.selftest.checkers.cluster import CLUSTER_GUARANTEES
 from tenfold.chaos.selftest.checkers.dependency_graph import Isolation
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.checkers.list_append import isolation_guarantee
+from tenfold.chaos.selftest.service import CORE_SERVICES, scenarios_of
 from tenfold.chaos.selftest.verdict import guarantees_of
 from tenfold.chaos.selftest.workloads.registry import load_modules
 
@@ -38,6 +39,22 @@ def _planted_table(guarantees: Mapping[str, Guarantee]) -> str:
     return table(("Guarantee", "Promise", "Occasion", "To break it"), rows)
 
 
+def _only_on_real_processes() -> Iterator[str]:
+    yield "## In the simulator"
+    yield paragraph(
+        """[`tenfold sim run --workload SERVICE`](../guides/simulator.md#guarantees) checks the guarantees above under
+        the same names. The service of `redis` is `cache`. These guarantees and journeys need real processes,
+        as do [some planted bugs](../internals/planted-bugs.md#bugs-that-need-real-processes):"""
+    )
+    rows = [(f"`{name}`", own.needs_processes) for name, own in guarantees_of(HEADINGS_BY_WORKLOAD).items()]
+    rows += [
+        (f"`{scenario.name}`, only `{scenario.function.__name__}`", scenario.needs_processes)
+        for scenario in scenarios_of(CORE_SERVICES)
+        if scenario.needs_processes
+    ]
+    yield table(("Guarantee", "Reason"), [row for row in rows if row[1]])
+
+
 def blocks() -> Iterator[str]:
     yield "# Guarantees"
     yield paragraph(
@@ -62,6 +79,7 @@ def blocks() -> Iterator[str]:
         if promises := modules[workload].WORKLOAD.not_checked:
             yield "`chaos run` does not check these promises:"
             yield "\n".join(f"* {promise}" for promise in promises)
+    yield from _only_on_real_processes()
     yield "## Transactions"
     yield paragraph(
         f"Each of these workloads checks the isolation of one API. The occasion is the same for all. "

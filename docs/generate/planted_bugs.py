@@ -1,12 +1,15 @@
-"""The table in docs/internals/planted-bugs.md, from the catalogue of the simulator's bugs."""
+"""The tables in docs/internals/planted-bugs.md, from the catalogue of planted bugs."""
 
 from __future__ import annotations
 
 from docs.generate.markdown import replace_block, table
-from tenfold.chaos.selftest.bugs.catalogue import CATALOGUE
+from tenfold.chaos.selftest.bugs.catalogue import ALL_BUGS, CATALOGUE
 
 
 def update(page: str) -> str:
-    """Return `page` with the current table."""
-    rows = [(bug.name, bug.description, f"`{bug.workload}`", bug.profile) for bug in CATALOGUE.values()]
-    return replace_block(page, "bugs", table(("bug", "what it does wrong", "workload", "fault profile"), rows))
+    """Return `page` with the current tables."""
+    rows = [(bug.name, bug.description, f"`{bug.found_by or bug.workload}`", bug.profile) for bug in CATALOGUE.values()]
+    columns = ("bug", "what it does wrong", "workload or guarantee", "fault profile")
+    page = replace_block(page, "bugs", table(columns, rows))
+    others = [(bug.name, bug.description, bug.needs_processes) for bug in ALL_BUGS.values() if bug.needs_processes]
+    return replace_block(page, "real bugs", table(("bug", "what it does wrong", "reason"), others))

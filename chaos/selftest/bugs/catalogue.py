@@ -43,5 +43,5 @@ MODULES = (
 """The modules that define bugs, in the order in which `tenfold sim bugs` searches for them."""
 ALL_BUGS: MappingProxyType[str, Bug] = MappingProxyType({bug.name: bug for module in MODULES for bug in module.BUGS})
 """The bugs that `chaos run --bug` accepts."""
-CATALOGUE = MappingProxyType({name: bug for name, bug in ALL_BUGS.items() if bug.simulated})
+CATALOGUE = MappingProxyType({name: bug for name, bug in ALL_BUGS.items() if not bug.needs_processes})
 """Those that the simulator must find."""

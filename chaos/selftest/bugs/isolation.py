@@ -30,7 +30,7 @@ ORIGINAL_COMPARISON_HOLDS = kv.KvMachine._comparison_holds
 ORIGINAL_IS_UNCHANGED = Executor.is_unchanged
 ORIGINAL_OPEN_VIEW = staging.TransactionView.__init__
 
-plant_in_processes = partial(plant, simulated=False)
+plant_in_processes = partial(plant, needs_processes="The simulator has no workload for the transactions of this API.")
 
 
 @plant(Transaction, "_add_version_check", workload="append")

@@ -42,7 +42,8 @@ class Bug(NamedTuple):
             seed uses one (see `sim/faults/profiles.py`). The seeds of this profile are preferred.
         faults: The faults to search with, as a value of `--faults`.
         workload: The workload that exposes the bug.
-        simulated: Whether the simulator can expose it. Otherwise only `chaos run --bug` does, on real processes.
+        found_by: The guarantee whose scenarios or generated sequences expose it, in place of a workload.
+        needs_processes: Why only `chaos run --bug` can expose it, as a sentence. It is empty if the simulator can.
     """
 
     name: str
@@ -51,16 +52,17 @@ class Bug(NamedTuple):
     profile: str = ""
     faults: str = "usual"
     workload: str = "kv"
-    simulated: bool = True
+    found_by: str = ""
+    needs_processes: str = ""
 
 
 def plant(
-    owner: object, name: str, *extra_patches: Patch, simulated: bool = True, **hints: str
+    owner: object, name: str, *extra_patches: Patch, **hints: str
 ) -> Callable[[Callable[..., object] | Bug], Bug]:
     """Return a decorator that turns a function into a bug that replaces `owner.name`.
 
     If `owner` is the Raft core's table of message handlers, `name` is the name of the handler to replace. `hints` set
-    the bug's profile, faults and workload. `extra_patches` are further replacements that the bug needs.
+    the bug's further attributes. `extra_patches` are further replacements that the bug needs.
 
     Stack the decorator to replace a function in several modules that import it by name. A stack therefore supports
     only plain functions, and only the innermost decorator's `extra_patches` and `hints` are used.
@@ -76,7 +78,7 @@ def plant(
         summary = target.__doc__.partition("\n")[0].rstrip(".")
         description = summary[0].lower() + summary[1:]
         patches = (_patch_for(owner, name, target), *extra_patches)
-        return Bug(target.__name__.replace("_", "-"), description, patches, simulated=simulated, **hints)
+        return Bug(target.__name__.replace("_", "-"), description, patches, **hints)
 
     return decorate
 

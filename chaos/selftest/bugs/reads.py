@@ -154,7 +154,7 @@ def lease_without_notice(state: State) -> None:
     state.lease_wanted_until = state.clock + state.settings.lease_ticks
 
 
-@plant(Freshness, "max_age_ms", simulated=False)
+@plant(Freshness, "max_age_ms", found_by="kv-stale-age")
 def stale_reads_have_no_age(freshness: Freshness, now: float) -> int:
     """A stale read always claims to be current."""
     return 0

@@ -39,6 +39,8 @@ class Stage:
     """Subjects a journey's client to the faults that cut clients off. A probe must always reach the deposed leader."""
     background_pause_s: float = BACKGROUND_PAUSE_S
     """The pause between two trials of a background probe."""
+    own_addresses: Callable[[str], dict[str, str]] | None = None
+    """Returns the address at which each node alone serves a protocol, if the nodes cannot be asked for that."""
 
     def now_s(self) -> float:
         return self.recorder.now_ns() / 1e9

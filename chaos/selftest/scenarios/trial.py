@@ -76,6 +76,8 @@ class Trial:
 
     async def own_addresses(self, protocol: str) -> dict[str, str]:
         """Return the address at which each running node alone serves a protocol. Raises NoOccasion."""
+        if self.stage.own_addresses is not None:
+            return self.stage.own_addresses(protocol)
         channel = self.client._router.channel(self.victim)
         try:
             reply = await channel.call("Cluster", "Describe", cluster_pb2.DescribeRequest(), timeout_s=STEP_TIMEOUT_S)

@@ -22,7 +22,9 @@ import msgspec
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.nemesis.catalog import NODE_FAULTS
 from tenfold.chaos.nemesis.entry import Entry
+from tenfold.chaos.selftest.service import scenarios_of
 from tenfold.chaos.selftest.sim.faults.schedule import ALL_KINDS, abbreviate_kinds
+from tenfold.chaos.selftest.sim.faults.staged import STAGED_BY_KIND
 from tenfold.chaos.selftest.sim.faults.toolkit import Fault
 from tenfold.chaos.selftest.sim.knobs import CLIENTS
 from tenfold.chaos.selftest.sim.run import REPLICATION_FACTOR, Options, SeedResult, run_seed
@@ -148,6 +150,10 @@ def read(path: Path) -> Case:
         raise invalid("case", f"{path}: {error}") from None
     if unknown := [entry.kind for entry in options.timeline if entry.kind not in NODE_FAULTS]:
         raise invalid("case", f"{path}: the timeline has the unknown fault {unknown[0]!r}")
+    if unknown := [kind for kind in options.failovers if kind not in STAGED_BY_KIND.values()]:
+        raise invalid("case", f"{path}: {unknown[0]!r} cannot be staged")
+    if options.guarantee and options.guarantee not in {scenario.name for scenario in scenarios_of(options.services)}:
+        raise invalid("case", f"{path}: no scenario of its workloads checks {options.guarantee!r}")
     return Case(msgspec.structs.replace(options, schedule=faults), file.bug, file.expected)
 
 
@@ -210,6 +216,9 @@ def format_case(case: Case, path: Path) -> str:
     clients, faults = format_count(options.clients, "client"), format_count(len(case.faults), "fault")
     lines.append(f"seed {options.seed}, {options.duration_s:g} s, {clients}, {faults}:")
     lines += [format_fault(fault) for fault in sorted(case.faults, key=lambda fault: fault.at_s)]
+    if options.part == "scenarios":
+        staged = f", after a staged {' and a staged '.join(options.failovers)}" if options.failovers else ""
+        lines.append(f"the scenarios of {options.guarantee or ', '.join(options.services)}{staged}")
     if options.script is not None:
         lines.append(f"{format_count(len(options.script.steps), 'step')} of a generated sequence:")
         lines += [f"{step.at_s:9.3f} s  {step}" for step in options.script.steps]

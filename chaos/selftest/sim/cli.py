@@ -158,6 +158,9 @@ def run(
 
     The simulation runs in one process and in simulated time. The same seed always gives the same run.
 
+    The workload of a core service is followed by its scenarios and generated sequences, and the command prints the
+    guarantees of that service.
+
     With a workload file, the command stops at the first failing seed, shrinks it, and prints how to replay it. Without
     --seed, --seeds, --for or --page, it searches for about a minute, with faults that outlast the file's timeouts.
 

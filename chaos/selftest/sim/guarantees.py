@@ -10,7 +10,7 @@ import msgspec
 from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.selftest.checkers.availability import AVAILABLE
 from tenfold.chaos.selftest.checkers.cluster import RECOVERS, REPLICAS_AGREE
-from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee, GuaranteeResult
+from tenfold.chaos.selftest.checkers.guarantees import MOST_TELLING_FIRST, Assessment, Guarantee, GuaranteeResult
 from tenfold.chaos.selftest.checkers.node_exceptions import NODES_CLEAN, assess_logs
 from tenfold.chaos.selftest.checkers.result import Witness
 from tenfold.chaos.selftest.checkers.stability import STABLE, describe_returns
@@ -64,6 +64,19 @@ def assess_invariants(failures: Sequence[Failure], applied_entries: int) -> Asse
     """Return the row for the failures that break no guarantee of a workload or of the cluster."""
     evidence = f"checked inside the nodes while they applied {applied_entries:,} entries"
     return INVARIANTS.assess(applied_entries, evidence, _to_witnesses(failures))
+
+
+def merge_rows(earlier: Sequence[Assessment], later: Sequence[Assessment]) -> list[Assessment]:
+    """Return the most telling row of each guarantee after a further simulation, with those of the cluster last.
+
+    That of the workloads speaks for the cluster, unless the later one has found a violation.
+    """
+    of_cluster = {guarantee.name for guarantee in (*GUARANTEE_BY_KIND.values(), INVARIANTS)}
+    rows = {row.name: row for row in earlier}
+    for row in later:
+        if row.name not in of_cluster or row.result is GuaranteeResult.VIOLATED:
+            rows[row.name] = min(row, rows.get(row.name, row), key=lambda row: MOST_TELLING_FIRST.index(row.result))
+    return sorted(rows.values(), key=lambda row: row.name in of_cluster)
 
 
 def without_advice_on_replicas(row: Assessment) -> Assessment:

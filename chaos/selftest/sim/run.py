@@ -13,6 +13,7 @@ identically. The limits are the cluster's tunable sizes and timeouts. All times 
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import random
 import time
 import traceback
@@ -37,10 +38,12 @@ from tenfold.chaos.selftest.checkers.node_exceptions import parse_tracebacks
 from tenfold.chaos.selftest.checkers.replicas import find_disagreements
 from tenfold.chaos.selftest.checkers.timeline import TimedFault, find_timed_faults
 from tenfold.chaos.selftest.overlaps import withdraw_overlapping
+from tenfold.chaos.selftest.recovery.limits import BACKGROUND_WORK
+from tenfold.chaos.selftest.scenarios.scenario import InBackground
 from tenfold.chaos.selftest.sequences.dice import Conditions
 from tenfold.chaos.selftest.sequences.runner import Plan
 from tenfold.chaos.selftest.sequences.steps import Script
-from tenfold.chaos.selftest.service import CORE_SERVICES, load_tables, services_of
+from tenfold.chaos.selftest.service import CORE_SERVICES, load_tables, scenarios_of, services_of
 from tenfold.chaos.selftest.sim.cluster import SimCluster, Termination
 from tenfold.chaos.selftest.sim.convergence import (
     choose_minimal_quorum,
@@ -56,6 +59,7 @@ from tenfold.chaos.selftest.sim.guarantees import (
     assess_cluster,
     assess_exceptions,
     assess_invariants,
+    merge_rows,
     without_advice_on_replicas,
 )
 from tenfold.chaos.selftest.sim.knobs import CLIENTS, draw_limits
@@ -70,7 +74,7 @@ from tenfold.chaos.selftest.sim.search.coverage import Coverage
 from tenfold.chaos.selftest.sim.search.light import LIGHT_LIMITS, LIGHT_PATCHES, ExpiryTimer
 from tenfold.chaos.selftest.sim.search.pace import Pace
 from tenfold.chaos.selftest.sim.service_oracle import ServiceOracle
-from tenfold.chaos.selftest.sim.workloads.base import SimulatedWorkload, find_workload_class
+from tenfold.chaos.selftest.sim.workloads.base import SCENARIOS_DURATION_S_MIN, SimulatedWorkload, find_workload_class
 from tenfold.chaos.selftest.sim.workloads.combined import CombinedWorkload, load_workload
 from tenfold.chaos.selftest.sim.workloads.sequences import INTENSITY, SimulatedSequences, limits_for_sequences
 from tenfold.chaos.selftest.workloads.registry import is_workload_file
@@ -99,16 +103,17 @@ SHUFFLED_CALLBACKS_SHARE = 0.85
 """The share of seeds that run callbacks in random order. The others keep asyncio's order."""
 SEQUENCES_DURATION_S_MAX = 30.0
 """Sequences are short-lived, so they get only the first of a seed's random faults."""
+SCENARIOS_DURATION_S_MAX = 15.0
 
 T = TypeVar("T")
 
 
-class Sequences(StrEnum):
-    """Whether a run simulates the generated sequences of its workloads' services."""
+class Further(StrEnum):
+    """Whether a run simulates the scenarios, or the generated sequences, of its workloads' services."""
 
     NONE = "none"
     AFTERWARDS = "afterwards"
-    """In a second simulation, if that of the workloads has passed."""
+    """In a simulation of their own, if the earlier ones have passed."""
     ONLY = "only"
 
 
@@ -134,11 +139,14 @@ class Options(msgspec.Struct, frozen=True):
     assesses_guarantees: bool = False
     zones: tuple[str, ...] = ()
     topology: Topology = DEFAULT_TOPOLOGY
-    sequences: Sequences = Sequences.NONE
+    sequences: Further = Further.NONE
     script: Script | None = None  # replaces the generated sequences
     is_light: bool = False  # see `search/light.py`
     pace: Pace | None = None  # set if a search has planned the seed
     keeps_history: bool = False  # also for built-in workloads
+    scenarios: Further = Further.NONE
+    failovers: tuple[str, ...] = ()  # the faults that are staged for the scenarios
+    guarantee: str = ""  # only its scenarios run
 
     @property
     def services(self) -> list[str]:
@@ -148,13 +156,31 @@ class Options(msgspec.Struct, frozen=True):
         return services_of(name.strip() for name in self.workload.split(","))
 
     def for_sequences(self) -> Options:
-        """Return the options of the second simulation."""
+        """Return the options of the simulation of the sequences."""
         duration_s = self.duration_s if self.timeline else min(self.duration_s, SEQUENCES_DURATION_S_MAX)
         # A succession would displace most of the other faults from so short a run.
         kinds = tuple(kind for kind in self.kinds if kind != SUCCESSION.name) or self.kinds
         faults = msgspec.structs.replace(self, kinds=kinds).faults()
         schedule = tuple(fault for fault in faults if fault.at_s < duration_s)
-        return msgspec.structs.replace(self, sequences=Sequences.ONLY, duration_s=duration_s, schedule=schedule)
+        return msgspec.structs.replace(
+            self, sequences=Further.ONLY, scenarios=Further.NONE, duration_s=duration_s, schedule=schedule
+        )
+
+    def for_scenarios(self) -> Options:
+        """Return the options of the simulation of the scenarios. It has the first faults after any succession."""
+        duration_s = self.duration_s if self.timeline else min(self.duration_s, SCENARIOS_DURATION_S_MAX)
+        faults = [fault for fault in self.faults() if fault.kind != SUCCESSION.name]
+        skipped_s = max((fault.for_s for fault in self.faults() if fault.kind == SUCCESSION.name), default=0.0)
+        shifted = (fault._replace(at_s=round(fault.at_s - skipped_s, 6)) for fault in faults)
+        schedule = tuple(fault for fault in shifted if fault.at_s < duration_s)
+        return msgspec.structs.replace(
+            self, scenarios=Further.ONLY, sequences=Further.NONE, duration_s=duration_s, schedule=schedule
+        )
+
+    @property
+    def part(self) -> str:
+        """What runs in place of the workloads: "scenarios", "sequences" or nothing."""
+        return "scenarios" if self.scenarios is Further.ONLY else "sequences" if self.sequences is Further.ONLY else ""
 
     def faults(self) -> tuple[Fault, ...]:
         """Return `schedule`, or else the faults that the seed draws."""
@@ -197,6 +223,9 @@ class SeedResult(msgspec.Struct):
     is_of_sequences: bool = False
     script: Script | None = None
     """The sequence that differed from its twin."""
+    is_of_scenarios: bool = False
+    failed_guarantee: str = ""
+    """That of the scenario which found the first failure, if one did."""
 
 
 class _Assessment(NamedTuple):
@@ -238,8 +267,10 @@ class Run:
         if not options.shipped_limits:
             ranges = MappingProxyType({**profile.ranges, **workload_class.ranges})
             self.limits = draw_limits(self.rng, ranges=ranges)
-            if options.sequences is Sequences.ONLY:
+            if options.part:
                 self.limits = limits_for_sequences(self.limits)
+            if options.part == "scenarios":
+                self.limits = dataclasses.replace(self.limits, **BACKGROUND_WORK)
         self.loop = SimLoop(options.seed, permute=self.rng.random() < SHUFFLED_CALLBACKS_SHARE)
         self.transcript = Transcript(lambda: self.loop.now)
         self.cluster = SimCluster(
@@ -256,8 +287,8 @@ class Run:
         self.cluster.has_drawn_limits &= not options.is_light
         self.schedule: Sequence[Fault] = options.faults()
         self.workload: SimulatedWorkload | CombinedWorkload
-        if options.sequences is Sequences.ONLY:
-            self.workload = self._create_sequences()
+        if options.part:
+            self.workload = self._create_sequences() if options.part == "sequences" else self._create_scenarios()
         else:
             self.workload = workload_class(
                 self.cluster,
@@ -271,7 +302,9 @@ class Run:
         if options.is_light:
             self.cluster.sidecar_factories.append(ExpiryTimer)
         recorders = [part.recorder for part in self.workload.parts]
-        self.nemesis = Nemesis(self.cluster, recorders, counts_occasions=options.assesses_guarantees)
+        self.nemesis = Nemesis(
+            self.cluster, recorders, counts_occasions=options.assesses_guarantees or options.part == "scenarios"
+        )
         self._service = ServiceOracle(self.cluster, self.nemesis.target.failover_unit_s)
         self._final_reads_started = False
         self._check_interval_s = FILE_CHECK_INTERVAL_S if is_workload_file(options.workload) else CHECK_INTERVAL_S
@@ -283,7 +316,7 @@ class Run:
         self.loop.periodic_callbacks.append(Progress(self._describe_progress).print_if_due)
 
     def _describe_progress(self) -> str:
-        part = "the sequences of " if self.options.sequences is Sequences.ONLY else ""
+        part = f"the {self.options.part} of " if self.options.part else ""
         state = f"{self.loop.now:.0f} virtual s (faults for {self.options.duration_s:g} s)"
         counts = f"{self.workload.operations} operations, {format_count(self._count_faults(), 'fault')}"
         return f"running {part}seed {self.options.seed}: {state}, {counts}"
@@ -317,11 +350,28 @@ class Run:
     def _until_next_check_s(self) -> float:
         return max(self._check_interval_s, LIGHT_CHECK_SHARE * self.loop.now if self.options.is_light else 0.0)
 
+    def _has_clock_faults(self, *own_kinds: str) -> bool:
+        kinds = [fault.kind for fault in (*self.schedule, *self.options.timeline)]
+        return any(kind in own_kinds or has_effect(kind, Effect.SKEWS_CLOCK) for kind in kinds)
+
+    def _create_scenarios(self) -> SimulatedWorkload:
+        # It imports the engines of blobs and of the cache, which other runs do not need.
+        from tenfold.chaos.selftest.sim.workloads.scenarios import Programme, SimulatedScenarios
+
+        options = self.options
+        scenarios = [
+            scenario
+            for scenario in scenarios_of(options.services)
+            if options.guarantee in ("", scenario.name)
+            and not (options.shipped_limits and isinstance(scenario.trigger, InBackground))
+        ]
+        has_clock_faults = self._has_clock_faults("clock-jump", "clock-rate", "old-leader")
+        programme = Programme(scenarios, options.failovers, options.seed, has_clock_faults)
+        return SimulatedScenarios(self.cluster, programme, options.duration_s)
+
     def _create_sequences(self) -> SimulatedSequences:
         options = self.options
-        kinds = [*(fault.kind for fault in self.schedule), *(entry.kind for entry in options.timeline)]
-        has_clock_faults = any(kind == "clock-jump" or has_effect(kind, Effect.SKEWS_CLOCK) for kind in kinds)
-        conditions = Conditions(is_simulated=True, has_clock_faults=has_clock_faults)
+        conditions = Conditions(is_simulated=True, has_clock_faults=self._has_clock_faults("clock-jump"))
         intensity = INTENSITY * min(1.0, options.duration_s / SEQUENCES_DURATION_S_MAX)
         plan = Plan(load_tables(options.services), options.seed, conditions, intensity, options.script)
         return SimulatedSequences(self.cluster, plan, options.duration_s, self._count_faults)
@@ -356,35 +406,52 @@ class Run:
             reasons=[failure.text for failure in failures],
             failure_kind=deciding_kind(failures),
             failure_line=failures[0].line if failures else "",
+            failed_guarantee=failures[0].guarantee if failures else "",
+            is_of_scenarios=self.options.part == "scenarios",
+            is_of_sequences=self.options.part == "sequences",
             history=self.workload.file.getvalue() if keeps_history else b"",
             evidence=self.workload.parts[0].evidence,
             coverage=self.workload.parts[0].coverage if self.options.pace else None,
             tail=list(self.transcript.tail) if final.verdict != Verdict.OK else [],
             fault_kinds=sorted(self.nemesis.injected_kinds),
         )
+        if isinstance(self.workload, SimulatedSequences):
+            result.script = next(iter(self.workload.findings().scripts), None)
+        elif self.options.assesses_guarantees and result.verdict != Verdict.CRASH:
+            result.timeline = find_timed_faults(self.workload.parts[0].history(), self.options.timeline)
+        result.guarantees = self._assess_guarantees(simulation, failures, result)
+        violated = [row for row in result.guarantees if row.result is GuaranteeResult.VIOLATED]
+        if violated and result.verdict in (Verdict.OK, Verdict.UNKNOWN):  # Only the rows know all steps of the faults.
+            result.verdict, result.failure_kind = Verdict.VIOLATION, FailureKind.INVARIANT
+            result.reasons[:0] = [f"{row.name}: {row.evidence}" for row in violated]
+        return result
+
+    def _assess_guarantees(
+        self, simulation: _Assessment, failures: list[Failure], result: SeedResult
+    ) -> list[Assessment]:
+        """Return the table of guarantees. `failures` are those of the simulation and of the history."""
         has_finished = simulation.verdict == Verdict.OK
-        result.guarantees = assess_cluster(
+        rows = assess_cluster(
             [*simulation.failures, *FailureKind.STATE_MISMATCH.failures(self.cluster.oracles.broken_states)],
             self._service,
             restarts=sum(max(0, host.incarnation - 1) for host in self.cluster.hosts.values()),
             has_finished=has_finished,
         )
-        result.guarantees.append(assess_exceptions(exceptions, len(self.cluster.hosts), has_finished=has_finished))
-        if isinstance(self.workload, SimulatedSequences):
-            findings = self.workload.findings()
-            result.guarantees = [*findings.rows, *result.guarantees]
-            result.is_of_sequences = True
-            result.script = next(iter(findings.scripts), None)
-        elif self.options.assesses_guarantees and result.verdict != Verdict.CRASH:
-            history = self.workload.parts[0].history()
-            result.timeline = find_timed_faults(history, self.options.timeline)
-            of_workloads = [row for part in self.workload.parts for row in part.assess_guarantees()]
-            result.guarantees = [*of_workloads, *result.guarantees]
-            is_explained = any(row.result is GuaranteeResult.VIOLATED for row in result.guarantees)
+        exceptions = list(self._exceptions.values())
+        rows.append(assess_exceptions(exceptions, len(self.cluster.hosts), has_finished=has_finished))
+        if (parts := self._assessed_parts()) and result.verdict != Verdict.CRASH:
+            rows[:0] = [row for part in parts for row in part.assess_guarantees(self.nemesis.unrecorded_steps)]
+            is_explained = any(row.result is GuaranteeResult.VIOLATED for row in rows)
             own_failures = [*simulation.failures, *self.workload.violations()] if is_explained else failures
-            result.guarantees.append(assess_invariants(own_failures, result.applied))
-        result.guarantees = [without_advice_on_replicas(row) for row in withdraw_overlapping(result.guarantees)]
-        return result
+            rows.append(assess_invariants(own_failures, result.applied))
+        return [without_advice_on_replicas(row) for row in withdraw_overlapping(rows)]
+
+    def _assessed_parts(self) -> list[SimulatedWorkload]:
+        """Return the workloads whose guarantees the result lists."""
+        if self.options.assesses_guarantees or self.options.part:
+            return self.workload.parts
+        has_scenarios = self.options.scenarios is Further.AFTERWARDS
+        return [part for part in self.workload.parts if has_scenarios and part.name in CORE_SERVICES]
 
     def _simulate(self) -> _Assessment:
         """Run the event loop to the end, and return the verdict so far with its failures."""
@@ -451,11 +518,10 @@ class Run:
             self.cluster.shard_map()  # remember a map, in case no node is serving when one is needed
             monitor = self.loop.create_task(self._monitor(), name="oracles")
             monitor.add_done_callback(lambda _: clients.cancel())  # a violation stops the clients at once
-            self._schedule_faults()
-            if entries := self.options.timeline:
-                timeline = Timeline(self.nemesis.shared, entries, self.options.duration_s, self.options.seed)
-                self.nemesis.start_shared(timeline.run())
             try:
+                if self.options.part == "scenarios":
+                    await self._stage_failovers(monitor)
+                self._schedule_faults()
                 await self._wait_for_end_of_faults(monitor)
                 await self._check_recovery(clients, monitor)
             finally:  # Both tasks use the cluster, so they must end before it is closed.
@@ -467,6 +533,15 @@ class Run:
         finally:  # Also after a failure, so that no task of a client or a node is left on the loop.
             await self.workload.close()
             await self.cluster.close()
+
+    async def _stage_failovers(self, monitor: asyncio.Task[None]) -> None:
+        failovers = self.workload.parts[0].stage_failovers(self.nemesis.shared)
+        task = self.nemesis.shared.start_task(
+            self._with_timeout(failovers, "a staged failover has not ended"), "staged"
+        )
+        while not task.done():
+            await self._sleep_until(self.loop.now + CHECK_INTERVAL_S, monitor)
+        task.result()
 
     async def _wait_for_end_of_faults(self, monitor: asyncio.Task[None]) -> None:
         end_s = self.loop.now + self.options.duration_s
@@ -481,6 +556,10 @@ class Run:
         for fault in self.schedule:
             if fault.kind in FAULTS_OF_CLIENTS:
                 self.loop.schedule_at(self.loop.now + fault.at_s, self.workload.parts[0].inject, fault, self.nemesis)
+        if entries := self.options.timeline:
+            shared, options = self.nemesis.shared, self.options
+            probes = self.workload.parts[0].timeline_probes(shared)
+            self.nemesis.start_shared(Timeline(shared, entries, options.duration_s, options.seed, probes).run())
 
     async def _monitor(self) -> None:
         """Run the periodic checks until one raises ViolationFound.
@@ -629,12 +708,16 @@ def run_seed(options: Options) -> SeedResult:
     result = Run(options).execute()
     while is_workload_file(options.workload) and share_refused_modules(Path(options.workload)):
         result = Run(options).execute()
-    has_sequences = options.sequences is Sequences.AFTERWARDS and options.services and result.faults
-    if result.verdict is not Verdict.OK or not has_sequences:
+    if result.verdict is not Verdict.OK or not options.services or not result.faults:
         return result
-    second = Run(options.for_sequences()).execute()
-    known = {row.name for row in result.guarantees}
-    rows = [row for row in second.guarantees if row.name not in known or row.result is GuaranteeResult.VIOLATED]
-    guarantees = list({row.name: row for row in (*result.guarantees, *rows)}.values())
-    deciding = result if second.verdict is Verdict.OK else second
-    return msgspec.structs.replace(deciding, guarantees=withdraw_overlapping(guarantees), timeline=result.timeline)
+    has_scenarios = options.scenarios is Further.AFTERWARDS and options.duration_s >= SCENARIOS_DURATION_S_MIN
+    further = [options.for_scenarios()] if has_scenarios else []
+    further += [options.for_sequences()] if options.sequences is Further.AFTERWARDS else []
+    deciding, rows = result, result.guarantees
+    for later in (Run(part).execute() for part in further):
+        rows = merge_rows(rows, later.guarantees)
+        if worst_verdict([deciding.verdict, later.verdict]) is not deciding.verdict:
+            deciding = later
+        if later.verdict not in (Verdict.OK, Verdict.UNKNOWN):
+            break
+    return msgspec.structs.replace(deciding, guarantees=withdraw_overlapping(rows), timeline=result.timeline)

@@ -7,7 +7,8 @@ workload file.
 The faults are reduced by delta debugging (Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input",
 2002). Each fault carries its own random draws, so removing one changes no other. The duration and the number of clients
 are reduced too, and the steps repeat until no more faults can be removed. If a generated sequence differed from its
-twin, it runs alone, and its steps are reduced as well.
+twin, it runs alone, and its steps are reduced as well. A scenario that failed also runs alone, with as few staged
+failovers as it needs.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.nemesis.entry import Entry
 from tenfold.chaos.selftest.sim.case import Case, expected_from
 from tenfold.chaos.selftest.sim.faults.toolkit import Fault
-from tenfold.chaos.selftest.sim.run import Options, SeedResult, Sequences
+from tenfold.chaos.selftest.sim.run import Further, Options, SeedResult
 from tenfold.cluster.formats.counts import format_count
 
 MARGIN_S = 0.5
@@ -40,7 +41,7 @@ def _with_faults(options: Options, faults: Sequence[Fault | Entry]) -> Options:
 
 
 def _way_of_failing(result: SeedResult) -> tuple[object, ...]:
-    return result.verdict, result.failure_kind, result.failure_line
+    return result.verdict, result.failure_kind, result.failure_line, result.failed_guarantee
 
 
 class NothingToShrink(Exception):
@@ -89,7 +90,8 @@ class Shrinker:
             self._reduce_duration()
             self._reduce_faults()
             self._reduce_steps()
-            if not self._result.is_of_sequences:
+            self._reduce_failovers()
+            if not self._case.options.part:
                 self._reduce_clients()
         return msgspec.structs.replace(self._case, expected=expected_from(self._result))
 
@@ -126,15 +128,25 @@ class Shrinker:
     # -- reductions ----------------------------------------------------------------------------------------------------
 
     def _keep_failing_simulation(self) -> None:
-        """Drop the simulation of either the workloads or the sequences, and then all sequences but the failing one."""
+        """Drop the simulations that passed, and then all sequences or scenarios but the failing one."""
         options = self._case.options
         if self._result.is_of_sequences:
             options = options.for_sequences()
+        elif self._result.is_of_scenarios:
+            options = options.for_scenarios()
         else:
-            options = msgspec.structs.replace(options, sequences=Sequences.NONE)
+            options = msgspec.structs.replace(options, sequences=Further.NONE, scenarios=Further.NONE, failovers=())
         self._case = msgspec.structs.replace(self._case, options=options)
         if self._result.script is not None:
             self._try_options("one sequence", msgspec.structs.replace(options, script=self._result.script))
+        if guarantee := self._result.failed_guarantee:
+            self._try_options(f"only {guarantee}", msgspec.structs.replace(options, guarantee=guarantee))
+            self._try_faults(())  # Most probes need only a staged failover.
+
+    def _reduce_failovers(self) -> None:
+        for kind in self._case.options.failovers if self._result.is_of_scenarios else ():
+            others = tuple(other for other in self._case.options.failovers if other != kind)
+            self._try_options(f"no staged {kind}", msgspec.structs.replace(self._case.options, failovers=others))
 
     def _reduce_steps(self) -> None:
         """Leave out ever shorter runs of a sequence's steps. The others keep their times."""

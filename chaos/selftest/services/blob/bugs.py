@@ -35,6 +35,7 @@ ORIGINAL_CONFIRM = handover.Handover._confirm
 ORIGINAL_LIST_CHUNKS = ChunkService.list
 ORIGINAL_LIST = Objects.list
 ORIGINAL_REGISTER_BODY = BodyReferences.register_body
+UNCHECKED_REPAIR = "Only `blob-repaired` notices it, by inspecting the files of real nodes."
 
 
 @plant(BodyReferences, "add_references", workload="blob")
@@ -82,12 +83,12 @@ def checksums_say_nothing(block: bytes) -> bytes:
     return bytes(8)
 
 
-@plant(Repairer, "_fetch_file", workload="blob", simulated=False)
+@plant(Repairer, "_fetch_file", needs_processes=UNCHECKED_REPAIR)
 async def files_are_never_repaired(repairer: Repairer, name: str, survey: Survey) -> None:
     """A node does not fetch the files that it lacks."""
 
 
-@plant(ErasureCode, "reconstruct", workload="blob", simulated=False)
+@plant(ErasureCode, "reconstruct", needs_processes=UNCHECKED_REPAIR)
 def parity_is_rebuilt_as_data(code: ErasureCode, number: int, blocks: Sequence[bytes]) -> bytes:
     """A lost parity fragment is replaced by a copy of a data fragment."""
     return code.encode(code.decode(blocks))[number % code.data_fragments]
@@ -108,7 +109,7 @@ def moves_do_not_wait(target: Layout, present: Layout) -> bool:
     return True
 
 
-@plant(ChunkService, "list", workload="blob", simulated=False)
+@plant(ChunkService, "list", needs_processes=UNCHECKED_REPAIR)
 async def empty_disks_sleep(service: ChunkService, request: ListChunks, context: object = None) -> Chunks:
     """A node without files starts its repair only when a client uploads one."""
     return await ORIGINAL_LIST_CHUNKS(service, request) if service.in_use.is_set() else Chunks()
@@ -119,7 +120,7 @@ def blobs_ignore_conditions(versions: ObjectVersions, bucket: str, key: str, con
     """A conditional write always succeeds."""
 
 
-@plant(Objects, "put", workload="blob", simulated=False)
+@plant(Objects, "put", found_by="blob-whole")
 def objects_lose_their_end(objects: Objects, op: PutObject, context: OpContext) -> BlobResult:
     """An object of several blocks lacks its last byte."""
     if op.size > BLOCK_BYTES:
@@ -127,14 +128,14 @@ def objects_lose_their_end(objects: Objects, op: PutObject, context: OpContext) 
     return ORIGINAL_PUT(objects, op, context)
 
 
-@plant(Objects, "list", workload="blob", simulated=False)
+@plant(Objects, "list", found_by="blob-listed")
 def listings_are_cached(objects: Objects, query: ListObjects) -> BlobAnswer:
     """A repeated listing returns its first answer."""
     answers: dict[str, BlobAnswer] = objects.__dict__.setdefault("_listings", {})
     return answers.setdefault(repr(query), ORIGINAL_LIST(objects, query))
 
 
-@plant(BlobOperations, "_read_with_retries", simulated=False, workload="blob")
+@plant(BlobOperations, "_read_with_retries", found_by="blob-long-calls")
 async def downloads_end_at_errors(
     blobs: BlobOperations, record: BlobObject, start: int = 0, end: int | None = None
 ) -> AsyncIterator[bytes]:

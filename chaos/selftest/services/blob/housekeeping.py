@@ -22,15 +22,20 @@ REPAIRED = Guarantee(
     "add --faults damage",
     bug="files-are-never-repaired",
     faults="damage",
+    needs_processes="Its check damages and reads the files in the nodes' directories.",
     service="blob",
 )
 ADD_SMALL_LIMITS = "run `tenfold chaos run` on a temporary cluster with small limits"
+WATCHES_FILES = (
+    "Its check watches the nodes' directories. The simulator checks each removal as part of `simulator-invariants`."
+)
 COLLECTED = Guarantee(
     "collected",
     "Garbage collection removes no data that an object refers to.",
     "A node removes a file as garbage. At the end, the shards are asked about the data of every object.",
     ADD_SMALL_LIMITS,
     bug="copies-need-nothing",
+    needs_processes=WATCHES_FILES,
     is_in_all=False,
     service="blob",
 )
@@ -41,6 +46,7 @@ REDUNDANT = Guarantee(
     f"{ADD_SMALL_LIMITS}, and add --faults members",
     bug="moves-do-not-wait",
     faults="members",
+    needs_processes=WATCHES_FILES,
     is_in_all=False,
     service="blob",
 )

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from functools import partial
 from typing import Any
 
 import msgspec
@@ -33,27 +32,25 @@ ORIGINAL_RUN_TRANSACTION = Database._run_transaction
 ORIGINAL_VOLATILE_PUT = Keyspace.put
 ORIGINAL_PUT = DurableKeyspace.put
 
-plant_in_cache = partial(plant, workload="redis", simulated=False)
 
-
-@plant_in_cache(Database, "_wait_for_commit")
+@plant(Database, "_wait_for_commit", found_by="cache-durable")
 async def cache_replies_before_commit(database: Database, batch: Batch) -> None:
     """A durable database replies to a write before it is committed."""
     database._commit_wanted.set()
 
 
-@plant_in_cache(Database, "_confirm_leadership")
+@plant(Database, "_confirm_leadership", found_by="cache-linearizable")
 async def cache_reads_without_lease(database: Database) -> None:
     """A durable database answers without checking that its node still leads."""
 
 
-@plant_in_cache(Receipts, "move_changes_to")
+@plant(Receipts, "move_changes_to", found_by="cache-retry-safe")
 def cache_forgets_receipts(receipts: Receipts, writes: Writes) -> None:
     """The replies by which a repeated command is recognised are not replicated."""
     receipts.changed_sessions.clear()
 
 
-@plant_in_cache(Database, "_run_transaction")
+@plant(Database, "_run_transaction", found_by="cache-atomic")
 async def cache_runs_half_a_transaction(database: Database, request: Request, proto: int, replies: list[bytes]) -> None:
     """EXEC runs only the first command of a transaction."""
     await ORIGINAL_RUN_TRANSACTION(
@@ -61,41 +58,41 @@ async def cache_runs_half_a_transaction(database: Database, request: Request, pr
     )
 
 
-@plant_in_cache(DurableKeyspace, "put")
+@plant(DurableKeyspace, "put", found_by="cache-expires")
 def cache_expires_early(keyspace: DurableKeyspace, key: bytes, value: Value, expiry_ms: int | None = None) -> None:
     """A key of a durable database expires after a tenth of its TTL."""
     now_ms = keyspace.clock()
     ORIGINAL_PUT(keyspace, key, value, expiry_ms and now_ms + (expiry_ms - now_ms) // 10)
 
 
-@plant_in_cache(Keyspace, "put")
+@plant(Keyspace, "put", found_by="cache-volatile-expires")
 def cache_outlives_ttl(keyspace: Keyspace, key: bytes, value: Value, expiry_ms: int | None = None) -> None:
     """A key of the cache database expires an hour late."""
     ORIGINAL_VOLATILE_PUT(keyspace, key, value, expiry_ms and expiry_ms + 3_600_000)
 
 
-@plant_in_cache(WriteBuffer, "on_external_write")
+@plant(WriteBuffer, "on_external_write", found_by="cache-invalidated")
 def cache_keeps_stale_copies(writes: WriteBuffer, key: bytes, index: int, *, is_expiry: bool = False) -> None:
     """A write to the key-value store does not invalidate the cached copy."""
 
 
-@plant_in_cache(BoundStore, "load")
+@plant(BoundStore, "load", found_by="cache-fault-transparent")
 def cache_misses_the_store(store: BoundStore, key: bytes) -> None:
     """A write-through database has only the keys in its leader's memory."""
 
 
-@plant_in_cache(Keyspace, "overwrite")
+@plant(Keyspace, "overwrite", workload="cache")
 def cache_ignores_overwrites(keyspace: Keyspace, key: bytes, value: bytes) -> bool:
     """A plain SET of a key that is in memory is acknowledged without being stored."""
     return key in keyspace.data
 
 
-@plant_in_cache(LoadLeases, "revoke")
+@plant(LoadLeases, "revoke", found_by="cache-load-current")
 def cache_keeps_load_leases(leases: LoadLeases, *keys: bytes) -> None:
     """A write or a delete leaves the lease of a running load valid."""
 
 
-@plant_in_cache(WriteBuffer, "flush")
+@plant(WriteBuffer, "flush", workload="cache")
 def cache_never_writes_back(writes: WriteBuffer, *, is_unconditional: bool = False) -> None:
     """A write-back database keeps its writes in memory."""
     if not writes.is_write_back:
@@ -122,7 +119,7 @@ def cache_values_return(handover: Handover, shard: int, term: int) -> int:
     return 0 if replica is None else replica.previous_terms.get(term, 0)
 
 
-@plant(Cache, "get", simulated=False, workload="cache")
+@plant(Cache, "get", found_by="cache-long-calls")
 async def outages_read_as_misses(cache: Cache, key: Key, **options: Any) -> bytes | None:
     """A key counts as missing while its shard cannot be reached."""
     with suppress(TenfoldError):

@@ -22,14 +22,14 @@ ORIGINAL_PULSE = KvMachine.pulse
 ORIGINAL_WRITE = Kv._write
 
 
-@plant(KvMachine, "_apply_op", simulated=False)
+@plant(KvMachine, "_apply_op")
 def deletes_always_find_their_key(machine: KvMachine, op: KvOp, stamp: Stamp, view: View) -> KvOpResult:
     """Each of several clients that delete a key is told that it has removed it."""
     result = ORIGINAL_APPLY_OP(machine, op, stamp, view)
     return KvOpResult(version=stamp.index, found=True) if op.kind == KvOp.DELETE else result
 
 
-@plant(Kv, "_write", simulated=False)
+@plant(Kv, "_write")
 async def abandoned_writes_count_as_failed(
     kv: Kv, op: KvOp, if_fence: Fenced | None, deadline_s: float | None
 ) -> BatchResult:
@@ -40,7 +40,7 @@ async def abandoned_writes_count_as_failed(
         raise TenfoldError(Code.DEADLINE_PASSED) from None
 
 
-@plant(KvMachine, "pulse", simulated=False)
+@plant(KvMachine, "pulse", found_by="kv-swept")
 def sweeps_stop_after_one_entry(machine: KvMachine, stamp: Stamp, view: View) -> None:
     """The expired keys that do not fit into one log entry are never deleted."""
     ORIGINAL_PULSE(machine, stamp, view)
@@ -48,7 +48,7 @@ def sweeps_stop_after_one_entry(machine: KvMachine, stamp: Stamp, view: View) ->
         view.delete(expiry_key)
 
 
-@plant(Scan, "_items", simulated=False)
+@plant(Scan, "_items", found_by="kv-long-calls")
 async def scans_end_at_errors(scan: Scan) -> AsyncGenerator[KvItem, None]:
     """A scan takes a page that it cannot fetch for the end of its range."""
     with suppress(TenfoldError):

@@ -302,7 +302,7 @@ def waiters_cannot_withdraw(machine: LockMachine, request: LockRelease, stamp: S
     return ORIGINAL_RELEASE(machine, request, stamp, view)
 
 
-@plant(_Acquisition, "_retry_deadline", simulated=False, workload="lock")
+@plant(_Acquisition, "_retry_deadline", found_by="lock-long-calls")
 def waiters_give_up(acquisition: _Acquisition, error: TenfoldError) -> float:
     """A wait for a lock ends as soon as one of its requests has failed."""
     return min(ORIGINAL_RETRY_DEADLINE(acquisition, error), acquisition._started_at)

@@ -105,7 +105,7 @@ def queues_give_up_early(store: Store, op: TxnOp, now_ms: int, database: Databas
     return _run_modified(store, op, queue_op, now_ms, database)
 
 
-@plant(Store, "run", workload="queue", simulated=False)
+@plant(Store, "run", found_by="queue-delayed")
 def queues_ignore_delays(store: Store, op: TxnOp, now_ms: int, database: Database) -> bytes:
     """A delayed message is visible at once."""
     queue_op = QueueOp.FromString(op.body)
@@ -114,7 +114,7 @@ def queues_ignore_delays(store: Store, op: TxnOp, now_ms: int, database: Databas
     return _run_modified(store, op, queue_op, now_ms, database)
 
 
-@plant(Store, "run", workload="queue", simulated=False)
+@plant(Store, "run", found_by="queue-priority")
 def queues_ignore_priorities(store: Store, op: TxnOp, now_ms: int, database: Database) -> bytes:
     """Every message has the lowest priority."""
     queue_op = QueueOp.FromString(op.body)
@@ -122,7 +122,7 @@ def queues_ignore_priorities(store: Store, op: TxnOp, now_ms: int, database: Dat
     return _run_modified(store, op, queue_op, now_ms, database)
 
 
-@plant(Store, "run", workload="queue", simulated=False)
+@plant(Store, "run", found_by="queue-result-once")
 def late_acks_write_results(store: Store, op: TxnOp, now_ms: int, database: Database) -> bytes:
     """An acknowledgement with an outdated receipt still writes its result."""
     queue_op = QueueOp.FromString(op.body)
@@ -130,7 +130,7 @@ def late_acks_write_results(store: Store, op: TxnOp, now_ms: int, database: Data
     return _run_modified(store, op, queue_op, now_ms, database)
 
 
-@plant(Store, "run", workload="queue", simulated=False)
+@plant(Store, "run", found_by="queue-retention")
 def queues_expire_early(store: Store, op: TxnOp, now_ms: int, database: Database) -> bytes:
     """A queue's retention is taken for microseconds."""
     queue_op = QueueOp.FromString(op.body)
@@ -141,7 +141,7 @@ def queues_expire_early(store: Store, op: TxnOp, now_ms: int, database: Database
     return _run_modified(store, op, queue_op, now_ms, database)
 
 
-@plant(DeduplicationTable, "find_original", workload="queue", simulated=False)
+@plant(DeduplicationTable, "find_original", found_by="queue-fault-transparent")
 def queues_keep_ids_in_memory(table: DeduplicationTable, queue: str, key: str, now_ms: int) -> int | None:
     """A leader recognises only the deduplication ids that it has seen itself."""
     seen = vars(table).setdefault("seen", set())
@@ -150,7 +150,7 @@ def queues_keep_ids_in_memory(table: DeduplicationTable, queue: str, key: str, n
     return original_id
 
 
-@plant(InFlightMessages, "receive", simulated=False, workload="queue")
+@plant(InFlightMessages, "receive", found_by="queue-long-calls")
 async def consumers_end_in_outages(in_flight: InFlightMessages, count: int, wait_until: float) -> Sequence[Message]:
     """A consumer takes a receive that has failed for a queue that has become idle."""
     messages: Sequence[Message] = []

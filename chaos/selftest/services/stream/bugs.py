@@ -124,25 +124,25 @@ async def streams_read_backwards(stream: Stream, *arguments: Any, **options: Any
     return (await ORIGINAL_READ(stream, *arguments, **options))[::-1]
 
 
-@plant(Store, "_write_rows", workload="stream", simulated=False)
+@plant(Store, "_write_rows", found_by="stream-windows")
 def windows_lose_their_rows(store: Store, part: GroupPart, call: CallContext) -> None:
     """A worker's offset is committed without the state of its windows."""
 
 
-@plant(partitions, "retention_limits", workload="stream", simulated=False)
+@plant(partitions, "retention_limits", found_by="stream-retention")
 def retention_halves_its_limits(row: StreamPartition) -> partitions.RetentionLimits | None:
     """Records are deleted at half of a topic's age and size."""
     limits = ORIGINAL_RETENTION_LIMITS(row)
     return limits and limits._replace(age_ms=limits.age_ms // 2, size_bytes=limits.size_bytes // 2)
 
 
-@plant(CompactionConfig, "from_settings", workload="stream", simulated=False)
+@plant(CompactionConfig, "from_settings", found_by="stream-compacted")
 def compaction_drops_tombstones(settings: StreamSettings) -> CompactionConfig:
     """A tombstone is deleted at once, so a consumer that is behind keeps the deleted key."""
     return ORIGINAL_COMPACTION_CONFIG(settings)._replace(tombstone_ms=0)
 
 
-@plant(ReadMethods, "query_partition", simulated=False, workload="stream")
+@plant(ReadMethods, "query_partition", found_by="stream-long-calls")
 async def failed_polls_skip_records(stream: ReadMethods, query: StreamQuery, wait_s: float = 0.0) -> StreamAnswer:
     """A reader whose long poll has failed continues at the end of the partition."""
     has_failed = False

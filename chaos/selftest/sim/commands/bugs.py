@@ -232,7 +232,8 @@ def search(bug: Bug, seeds: Iterable[int], seconds: float, *, jobs: int = 1, bas
         baseline_started = clock()
         if baseline.passes(case):
             finding.found, finding.seed = True, result.seed
-            finding.oracle, finding.reason = result.failure_kind or "", _summarise_first_reason(result.reasons)
+            finding.oracle = result.failed_guarantee or str(result.failure_kind or "")
+            finding.reason = _summarise_first_reason(result.reasons)
         baseline_s += clock() - baseline_started
 
     run_cases(cases(), jobs, on_result)
@@ -247,6 +248,8 @@ def try_recorded_seed(bug: Bug, record: Record, baseline: Baseline) -> Finding:
     finding = search(bug, [record.seed], math.inf, baseline=baseline)
     if not finding.found:
         finding.stale = f"the recorded seed {record.seed} no longer finds it"
+    elif not record.check:
+        finding.stale = "no check is recorded"
     elif finding.oracle != record.check:
         finding.stale = f"in the recorded seed {record.seed}, {finding.oracle!r} reports it instead of {record.check!r}"
     return finding
@@ -266,14 +269,23 @@ def seeds_in_search_order(profile: str) -> Iterator[int]:
 def case_for(seed: int, bug: Bug) -> Case:
     """Return the case that runs a seed with the bug's faults and workload."""
     from tenfold.chaos.nemesis.catalog import FAULTS
+    from tenfold.chaos.selftest.sequences.guarantee import FAULT_TRANSPARENT
     from tenfold.chaos.selftest.sim.case import Case
     from tenfold.chaos.selftest.sim.faults.schedule import expand_groups
-    from tenfold.chaos.selftest.sim.run import Options
+    from tenfold.chaos.selftest.sim.faults.staged import failovers_for
+    from tenfold.chaos.selftest.sim.run import SEQUENCES_DURATION_S_MAX, Options
 
     kinds = expand_groups(bug.faults.split(","))
     has_long_fault = any(kind in FAULTS and FAULTS[kind].is_long for kind in kinds)
     duration_s = LONG_DURATION_S if has_long_fault else DURATION_S
     options = Options(seed=seed, duration_s=duration_s, kinds=kinds, workload=bug.workload)
+    if bug.found_by:
+        options = msgspec.structs.replace(options, workload=bug.found_by.partition("-")[0])
+        if bug.found_by.endswith(FAULT_TRANSPARENT):
+            options = msgspec.structs.replace(options, duration_s=SEQUENCES_DURATION_S_MAX).for_sequences()
+        else:
+            options = msgspec.structs.replace(options, failovers=failovers_for(kinds), guarantee=bug.found_by)
+            options = options.for_scenarios()
     return Case(options, bug.name)
 
 

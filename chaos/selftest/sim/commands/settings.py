@@ -48,7 +48,8 @@ class Settings(NamedTuple):
     def to_options(self, seed: int) -> Options:
         """Validate the settings and return the options of one run. Raises InvalidArgument."""
         from tenfold.chaos.selftest.sim.faults.schedule import ALL_KINDS, GROUPS, expand_groups, kinds_for_seed
-        from tenfold.chaos.selftest.sim.run import REPLICATION_FACTOR, Options, Sequences
+        from tenfold.chaos.selftest.sim.faults.staged import failovers_for
+        from tenfold.chaos.selftest.sim.run import REPLICATION_FACTOR, Further, Options
         from tenfold.chaos.selftest.sim.workloads.combined import load_workload
         from tenfold.chaos.selftest.workloads.requirements import require_file_for_client_faults
         from tenfold.cluster.local.cluster_file import check_settings
@@ -85,7 +86,9 @@ class Settings(NamedTuple):
             topology=topology,
             shipped_limits=has_stated_times or is_file,  # Drawn limits would have another election timeout.
             assesses_guarantees=is_file,
-            sequences=Sequences.NONE if is_file else Sequences.AFTERWARDS,
+            sequences=Further.NONE if is_file else Further.AFTERWARDS,
+            scenarios=Further.NONE if is_file else Further.AFTERWARDS,
+            failovers=() if is_file else failovers_for(kinds),
         )
 
     def with_defaults_of_file(self, context: typer.Context, *, is_experiment: bool = False) -> Settings:

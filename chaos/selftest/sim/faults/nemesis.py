@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from tenfold.chaos.nemesis import runner
 from tenfold.chaos.nemesis.catalog import NODE_FAULTS, step_named
 from tenfold.chaos.nemesis.schedules.timeline import susceptible_nodes
-from tenfold.chaos.selftest.history import EventType, Recorder
+from tenfold.chaos.selftest.history import NEMESIS, Event, EventType, Recorder
 from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.faults.schedule import ALL_KINDS
 from tenfold.chaos.selftest.sim.faults.toolkit import Fault, FaultScript, FaultToolkit, NoTarget
@@ -36,13 +36,33 @@ class _AllHistories(NamedTuple):
             recorder.record_probe(type, f, **fields)
 
 
+class _StepList(NamedTuple):
+    """A `FaultLog` outside the histories, whose events would change the trace hash."""
+
+    events: list[Event]
+    recorder: Recorder
+
+    def record_fault(self, type: EventType, f: str, **fields: Any) -> None:
+        self.events.append(Event(0, self.recorder.now_ns(), NEMESIS, type, f, **fields))
+
+    def record_probe(self, type: EventType, f: str, **fields: Any) -> None:
+        raise NotImplementedError("the toolkit records only faults")
+
+
 class Nemesis(FaultToolkit):
     """Calls the handler of each fault when it is due."""
 
     def __init__(self, cluster: SimCluster, recorders: Sequence[Recorder], *, counts_occasions: bool = False) -> None:
-        """`recorders` has one history for each workload. The descriptions of faults go only to the first."""
+        """`recorders` has one history for each workload. The descriptions of faults go only to the first.
+
+        Checkers count occasions from the steps of faults. Those go to the histories with `counts_occasions`, and
+        otherwise to `unrecorded_steps`.
+        """
+        self.unrecorded_steps: list[Event] = []
         log = _AllHistories(recorders)
-        super().__init__(cluster, recorders[0], log if counts_occasions else None)
+        super().__init__(
+            cluster, recorders[0], log if counts_occasions else _StepList(self.unrecorded_steps, recorders[0])
+        )
         self.shared = runner.Nemesis(self.target, log, lambda line: cluster.transcript.note("nemesis", f"  {line}"))
         """Injects the faults that have no handler, and those of a timeline."""
 

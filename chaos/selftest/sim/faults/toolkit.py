@@ -114,7 +114,7 @@ class FaultToolkit:
     `record`. A `name` is the name of a node.
     """
 
-    def __init__(self, cluster: SimCluster, recorder: Recorder, log: FaultLog | None = None) -> None:
+    def __init__(self, cluster: SimCluster, recorder: Recorder, log: FaultLog) -> None:
         """`log` also gets each kill, pause and partition as a step, from which checkers count their occasions."""
         self.target = SimulatedTarget(cluster)
         self._log = log
@@ -226,8 +226,7 @@ class FaultToolkit:
         self.undo_after(for_s, undo)
 
     def _log_step(self, name: str) -> None:
-        if self._log is not None:
-            self._log.record_fault("ok", stored_fault_name(name))
+        self._log.record_fault("ok", stored_fault_name(name))
 
     def stall_state(self, name: str, for_s: float) -> str:
         """Stall a node's state engine, the store that holds its applied state, so that it cannot apply entries."""

@@ -53,6 +53,7 @@ class FailureKind(StrEnum):
     WRONG_DELIVERY = "handing over"
     NOT_EXACTLY_ONCE = "exactly once"
     DIFFERS_FROM_TWIN = "fault transparency"
+    BROKEN_SCENARIO = "scenarios"
     FAILED_ASSERTION = "assertions of the workload"
     WORKLOAD_ERROR = "errors of the workload"
     """A workload file raised an unexpected exception. The verdict is unknown."""
@@ -77,6 +78,8 @@ class Failure(NamedTuple):
     text: str
     line: str = ""
     """The line of a workload file at which it occurred."""
+    guarantee: str = ""
+    """The guarantee of the scenario that found it."""
 
 
 ReportViolation = Callable[[FailureKind, str], None]

@@ -8,6 +8,7 @@ cluster's tunable sizes and timeouts, which each run draws at random.
 from __future__ import annotations
 
 import asyncio
+import heapq
 import io
 from collections.abc import Callable, Sequence
 from functools import cache, partial
@@ -15,9 +16,14 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import TYPE_CHECKING
 
+import msgspec
+from msgspec.structs import replace
+
 from tenfold.chaos.base.verdicts import Verdict
+from tenfold.chaos.nemesis.runner import Nemesis
+from tenfold.chaos.nemesis.schedules.staged import TimelineProbes
 from tenfold.chaos.selftest.bugs.patch import Patch
-from tenfold.chaos.selftest.checkers.guarantees import Assessment
+from tenfold.chaos.selftest.checkers.guarantees import Assessment, GuaranteeResult
 from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.history import PROBE, Event, History, Recorder, make_header, parse_history
 from tenfold.chaos.selftest.scenarios.findings import add_scenario_findings
@@ -56,7 +62,12 @@ SHORT_DECISION_RETENTION_MS = 10_000
 HISTORY_GROWTH_FACTOR = 1.5
 """An unfinished history is checked again once it has grown by this factor."""
 CLIENT_DEADLINE_S = 8.0
-NO_PROBES = "needs a staged failover, which only `tenfold chaos run` has"
+NEEDS_PROCESSES = "only `tenfold chaos run` checks it."
+SCENARIOS_DURATION_S_MIN = 5.0
+"""The scenarios would take several times as long as a shorter run."""
+NO_PROBES = (
+    f"its scenario runs after the workload has passed, with faults and --duration {SCENARIOS_DURATION_S_MIN:g}s or more"
+)
 
 
 class SimulatedWorkload:
@@ -142,6 +153,13 @@ class SimulatedWorkload:
             self.cluster.add_client_processes(self._client_count)
             await self.cluster.start_clients(CLIENT_DEADLINE_S)
 
+    async def stage_failovers(self, nemesis: Nemesis) -> None:
+        """Inject the faults that come before the random ones. Only scenarios have any."""
+
+    def timeline_probes(self, nemesis: Nemesis) -> TimelineProbes | None:
+        """Return what runs around the faults of a timeline."""
+        return None
+
     def inject(self, fault: Fault, toolkit: FaultToolkit) -> None:
         """Inject a fault of `CLIENT_KINDS`, which only a workload file has."""
         raise NotImplementedError
@@ -209,13 +227,26 @@ class SimulatedWorkload:
         check = self._run_checker()
         return check.result.verdict, check.result.unknown, self._violations_in(check) + self._undecided_in(check)
 
-    def assess_guarantees(self) -> Sequence[Assessment]:
-        """Return the workload's rows for the table of guarantees."""
-        history = self.history()
+    def assess_guarantees(self, steps: Sequence[Event] = ()) -> Sequence[Assessment]:
+        """Return the workload's rows for the table of guarantees. `steps` are faults that the history lacks."""
+        history = self._history_with(steps) if steps else self.history()
         probes = [probe for probe in scenarios_of([self.name]) if not probe.is_journey]
         history.probes += [Event(0, 0, PROBE, "info", probe.name, note=NO_PROBES) for probe in probes]
         check = check_workload(self.name, self.adapter, history, Path(f"seed-{self._seed}"))
-        return add_scenario_findings(check, history, probes).guarantees
+        reasons = {own.full_name(self.name): own.needs_processes for own in self.adapter.guarantees}
+        return [
+            replace(row, evidence=f"{NEEDS_PROCESSES} {reasons[row.name]}")
+            if reasons.get(row.name) and row.result is GuaranteeResult.NOT_EXERCISED
+            else row
+            for row in add_scenario_findings(check, history, probes).guarantees
+        ]
+
+    def _history_with(self, steps: Sequence[Event]) -> History:
+        self.recorder.flush()
+        header, *lines = self.file.getvalue().splitlines()
+        own = map(msgspec.json.Decoder(Event).decode, lines)
+        events = enumerate(heapq.merge(own, steps, key=lambda event: event.time))
+        return parse_history([header, *(msgspec.json.encode(replace(event, index=index)) for index, event in events)])
 
     def _run_checker(self) -> CheckResult:
         # A checker takes the path of the history's file. This history is in memory, so the path is only a label.

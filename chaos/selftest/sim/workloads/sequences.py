@@ -8,14 +8,16 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from types import SimpleNamespace
 
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.bugs.patch import Patch
+from tenfold.chaos.selftest.checkers.guarantees import Assessment
 from tenfold.chaos.selftest.checkers.result import verdict_for
+from tenfold.chaos.selftest.history import Event
 from tenfold.chaos.selftest.sequences.findings import Findings, check_sequences
 from tenfold.chaos.selftest.sequences.runner import Access, Plan, SequenceRunner
 from tenfold.chaos.selftest.sequences.sequence import CALL_DEADLINE_S
@@ -105,6 +107,9 @@ class SimulatedSequences(SimulatedWorkload):
 
     def findings(self) -> Findings:
         return check_sequences(self.history(), transparency_of(self._services))
+
+    def assess_guarantees(self, steps: Sequence[Event] = ()) -> Sequence[Assessment]:
+        return self.findings().rows
 
     def violations(self) -> list[Failure]:
         return self._twin.oracles.violations

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import random
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import cached_property, partial
 from types import MappingProxyType, SimpleNamespace
 from typing import Any, NoReturn, cast
@@ -115,7 +115,12 @@ class FileServices:
             "txn": _OnDemand(cluster, _RecoverySidecar),
         }
 
-    def patches(self, seed: int) -> Iterator[Patch]:
+    def start(self, services: Iterable[str]) -> None:
+        """Run these sidecars from the start, for clients that `create_client` has not made."""
+        for name in services:
+            self._by_attribute[name].start()
+
+    def patches(self, seed: int, wall_clock: Callable[[], float] = lambda: time.time()) -> Iterator[Patch]:
         """Yield what makes the services repeatable, and lets all machines agree on the date."""
         yield from CACHE_PATCHES
         if len(self.cluster.hosts) == 1:
@@ -129,7 +134,7 @@ class FileServices:
         # The cache, lifecycle rules and items expire by the nodes' wall clocks, which would be up to a day apart.
         yield Patch(HostClock, "wall_s", HostClock.true_s)
         for module in (events, producer, window_worker, windowed):  # They have imported the real function by name.
-            yield Patch(module, "time", _read_wall_clock)
+            yield Patch(module, "time", wall_clock)
 
     def create_client(self, clock: Clock, rng: random.Random, zone: str) -> Client:
         """Return a client that the caller has yet to start."""
@@ -139,10 +144,6 @@ class FileServices:
         client.sidecars = self._by_attribute
         client._context.remote_variables = lambda: VARIABLES
         return client
-
-
-def _read_wall_clock() -> float:
-    return time.time()
 
 
 def _refused_service(name: str) -> Any:

@@ -16,7 +16,7 @@ from tenfold.chaos.selftest.sim import case as cases
 from tenfold.chaos.selftest.sim import run as simulation
 from tenfold.chaos.selftest.sim.faults.schedule import kinds_for_seed
 from tenfold.chaos.selftest.sim.oracles.failures import FailureKind
-from tenfold.chaos.selftest.sim.run import Options, Sequences, run_seed
+from tenfold.chaos.selftest.sim.run import Further, Options, run_seed
 from tenfold.chaos.selftest.sim.shrink import Shrinker
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node.engines.cache.durable import persistence
@@ -28,7 +28,7 @@ pytestmark = pytest.mark.long
 SERVICES = ("kv", "lock", "queue", "stream", "blob", "cache")
 
 
-def with_failovers(workload, seed=1, duration_s=6, sequences=Sequences.ONLY):
+def with_failovers(workload, seed=1, duration_s=6, sequences=Further.ONLY):
     return Options(seed, duration_s, 3, 1, clients=2, kinds=("kill-leader",), workload=workload, sequences=sequences)
 
 
@@ -43,7 +43,7 @@ def test_every_service_is_transparent_and_a_seed_repeats():
 
 
 def test_sequences_do_not_change_what_a_seed_does_with_its_workload():
-    alone, both = (run_seed(with_failovers("kv", 1, 4, mode)) for mode in (Sequences.NONE, Sequences.AFTERWARDS))
+    alone, both = (run_seed(with_failovers("kv", 1, 4, mode)) for mode in (Further.NONE, Further.AFTERWARDS))
     assert alone.trace_hash == both.trace_hash
     assert (results_of(alone), results_of(both)) == ({}, {"kv-fault-transparent": "held"})
 

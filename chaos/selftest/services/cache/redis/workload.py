@@ -125,14 +125,15 @@ def check_history(history: History, path: Path) -> CheckResult:
     return check.with_findings([*races.witnesses()], [], lost=0)
 
 
+NOT_SIMULATED = "Only the workload `redis` has these registers, and the simulator runs `cache` in its place."
 WORKLOAD = WorkloadSpec(
     RedisWorkload,
     check_history,
     simulated=False,
     canary=RedisLine,
     guarantees=(
-        DURABLE._replace(bug="cache-misses-the-store"),
-        LINEARIZABLE._replace(bug="cache-misses-the-store"),
+        DURABLE._replace(bug="cache-misses-the-store", needs_processes=NOT_SIMULATED),
+        LINEARIZABLE._replace(bug="cache-misses-the-store", needs_processes=NOT_SIMULATED),
         *GUARANTEES,
     ),
     not_checked=NOT_CHECKED,

@@ -1,0 +1,71 @@
+"""Scenarios on the simulated stage: their guarantees hold, a seed repeats, and a failure shrinks and replays."""
+
+import pytest
+from msgspec.structs import replace
+
+from tenfold.chaos.selftest.bugs.catalogue import CATALOGUE
+from tenfold.chaos.selftest.service import CORE_SERVICES, scenarios_of, transparency_of
+from tenfold.chaos.selftest.sim import case as cases
+from tenfold.chaos.selftest.sim.faults.staged import failovers_for
+from tenfold.chaos.selftest.sim.run import Further, Options, run_seed
+from tenfold.chaos.selftest.verdict import guarantees_of
+from tests.chaos.selftest.sim.seeds import describe
+
+SMALL = "--duration", "5s", "--nodes", "3", "--shards", "1", "--clients", "2"
+
+
+def scenarios(service, **options):
+    staged = {"scenarios": Further.ONLY, "failovers": ("kill", "pause"), **options}
+    return Options(1, 3.0, 3, 2, schedule=(), workload=service, **staged)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("service", CORE_SERVICES)
+def test_staged_failovers_exercise_every_scenario(service):
+    result = run_seed(scenarios(service))
+    rows = {row.name: row for row in result.guarantees}
+    assert result.verdict == "ok", describe(result)
+    assert [rows[name] for name in {row.name for row in scenarios_of([service])} if rows[name].result != "held"] == []
+
+
+@pytest.mark.long
+def test_a_probe_without_its_fault_is_not_exercised():
+    result = run_seed(scenarios("kv", failovers=("kill",), guarantee="kv-stale-age"))
+    assert result.verdict == "ok", describe(result)
+    row = result.guarantees[0]
+    assert (row.name, row.result) == ("kv-stale-age", "not-exercised") and "--faults pause" in row.evidence
+
+
+def test_only_the_faults_that_were_asked_for_are_staged():
+    assert failovers_for(("pause-leader", "cut", "kill", "kill-leader")) == ("kill", "pause")
+    assert failovers_for(("cut", "power")) == ()
+
+
+def test_a_bug_names_a_guarantee_that_the_simulator_checks():
+    names = {scenario.name for scenario in scenarios_of(CORE_SERVICES)}
+    names |= {guarantee.full_name("") for guarantee in transparency_of(CORE_SERVICES)}
+    assert {bug.found_by for bug in CATALOGUE.values()} <= {"", *names}
+
+
+@pytest.mark.long
+def test_the_command_lists_the_guarantees_of_a_service_and_keeps_the_trace_of_its_workload(sim, tmp_path):
+    result = sim(
+        "run", "--workload", "queue", "--seed", "1", "--faults", "kill", *SMALL, "--json", "--out", str(tmp_path)
+    )
+    rows = {row["name"]: row["result"] for row in result.json()["guarantees"]}
+    assert result.code == 0 and rows.keys() >= guarantees_of(["queue"]).keys(), result.err
+    assert {rows[name] for name in ("queue-durable", "queue-exclusive", "queue-delayed")} == {"held"}
+    alone = replace(cases.read(tmp_path / "case.json").options, scenarios=Further.NONE, sequences=Further.NONE)
+    assert run_seed(alone).trace_hash == result.json()["trace_hash"]
+
+
+@pytest.mark.long
+def test_a_failure_shrinks_to_its_scenario_and_replays(sim, tmp_path):
+    path = str(tmp_path / "case.json")
+    options = "--workload", "queue", "--faults", "kill,pause", "--bug", "queues-ignore-priorities", *SMALL
+    shrunk = sim("shrink", "1", *options, "--out", path, "--json").json()
+    assert (shrunk["options"]["guarantee"], shrunk["schedule"]) == ("queue-priority", [])
+    assert len(shrunk["options"]["failovers"]) == 1
+    replayed = sim("run", "--case", path, "--json")
+    assert (replayed.code, replayed.json()["trace_hash"]) == (1, shrunk["expected"]["trace_hash"])
+    assert [row["name"] for row in replayed.json()["guarantees"] if row["result"] == "violated"] == ["queue-priority"]
