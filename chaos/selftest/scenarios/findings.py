@@ -24,7 +24,7 @@ import msgspec
 
 from tenfold.chaos.base.report.clock import shown_s
 from tenfold.chaos.base.report.markup import format_count
-from tenfold.chaos.selftest.checkers.guarantees import Assessment, GuaranteeResult
+from tenfold.chaos.selftest.checkers.guarantees import MOST_TELLING_FIRST, Assessment, GuaranteeResult
 from tenfold.chaos.selftest.checkers.occasions import NodeFaults
 from tenfold.chaos.selftest.checkers.register import LINEARIZABLE
 from tenfold.chaos.selftest.checkers.result import CheckResult, Witness
@@ -35,7 +35,6 @@ from tenfold.chaos.selftest.scenarios.scenario import InBackground, Scenario
 R = TypeVar("R")
 
 _WITHOUT_FINDING = (GuaranteeResult.HELD, GuaranteeResult.NOT_EXERCISED)
-_PRECEDENCE = (GuaranteeResult.VIOLATED, GuaranteeResult.UNDECIDED, *_WITHOUT_FINDING)
 
 
 class Tally(msgspec.Struct):
@@ -85,7 +84,7 @@ def _merge(scenario: Scenario, probed: Assessment, checked: Assessment | None) -
     """Return the one row of a guarantee that the workload's checker may have assessed too."""
     if checked is None or (scenario.asks_deposed and checked.result in _WITHOUT_FINDING):
         return probed
-    return min(checked, probed, key=lambda row: _PRECEDENCE.index(row.result))
+    return min(checked, probed, key=lambda row: MOST_TELLING_FIRST.index(row.result))
 
 
 def _check_trials(history: History, probe: Scenario) -> Findings:

@@ -25,8 +25,6 @@ R = TypeVar("R")
 SHOWN_CHARACTERS_MAX = 200
 SHOWN_ELEMENTS_MAX = 1000
 WITNESS_CALLS_MAX = 8
-ADDRESS = re.compile(" at 0x[0-9a-f]+")
-"""The place of an object in memory would keep a simulated seed from repeating its history."""
 
 
 class CallRecorder:
@@ -44,7 +42,7 @@ class CallRecorder:
         return follow_calls(target, self, "", name)
 
     def _show(self, value: object) -> str:
-        return ADDRESS.sub("", self._formatter.repr(value))
+        return re.sub(" at 0x[0-9a-f]+", "", self._formatter.repr(value))  # A seed does not repeat addresses.
 
     def show_arguments(self, positional: Iterable[object], keywords: Mapping[str, object]) -> str:
         named = (f"{name}={self._show(value)}" for name, value in keywords.items())

@@ -5,8 +5,5 @@ objects of up to 256 MiB. The checker verifies that each key is linearizable, th
 that all damaged files are repaired.
 """
 
-# `chaos/run_command/presets.py` turns this module into a subcommand of `chaos run`, whose help text is the docstring.
-# DEFAULTS overrides the defaults of its parameters. `load` is the one behind --workload, and `cut` is a partition.
 DEFAULTS = ("load", "s3"), ("faults", "kill,pause,cut,full,damage")
 HIDDEN_OPTIONS = "fencing rounds"
-"""The options that the help does not show, separated by spaces."""

@@ -5,9 +5,6 @@ verifies that no idempotent request fails, that no POST is served twice, and tha
 or backend stops.
 """
 
-# `chaos/run_command/presets.py` turns this module into a subcommand of `chaos run`, whose help text is the docstring.
-# DEFAULTS overrides the defaults of its parameters. `load` is the one behind --workload.
 # The edge is Tenfold's HTTP gateway, which runs on every node and forwards requests to backends.
 DEFAULTS = ("load", "edge"), ("faults", "rolling"), ("nodes", 3)
 HIDDEN_OPTIONS = "fencing load"
-"""The options that the help does not show, separated by spaces."""

@@ -6,7 +6,5 @@ at-least-once delivery allows it. Pass `--workload queue` to use Tenfold's own c
 both. `--workload sns` publishes to topics, and requires each message in every subscribed queue.
 """
 
-# The docstring is the command's help text. `load` is the parameter behind --workload, and `cut` is a partition.
 DEFAULTS = ("load", "sqs"), ("faults", "kill,pause,cut")
 HIDDEN_OPTIONS = "fencing rounds"
-"""The options that the help does not show, separated by spaces."""

@@ -5,7 +5,5 @@ searches find exactly the documents that exist. Pass `--workload search` to use 
 search,elastic` to use both.
 """
 
-# The docstring is the command's help text. `load` is the parameter behind --workload, and `cut` is a partition.
 DEFAULTS = ("load", "elastic"), ("faults", "kill,pause,cut")
 HIDDEN_OPTIONS = "fencing rounds"
-"""The options that the help does not show, separated by spaces."""

@@ -5,7 +5,5 @@ money between accounts. The checker verifies that no acknowledged commit is lost
 read is stale.
 """
 
-# The docstring is the command's help text. `load` is the parameter behind --workload.
 DEFAULTS = ("load", "postgres"), ("faults", "kill,pause,rolling,standby,disk"), ("nodes", 3)
 HIDDEN_OPTIONS = "fencing"
-"""The options that the help does not show, separated by spaces."""

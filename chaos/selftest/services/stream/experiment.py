@@ -5,7 +5,5 @@ pause and leave. The checker verifies that every record arrives in order, and is
 acknowledged. A record that is copied in a transaction must appear in the output exactly once.
 """
 
-# The docstring is the command's help text. `load` is the parameter behind --workload, and `cut` is a partition.
 DEFAULTS = ("load", "kafka"), ("faults", "kill,pause,cut")
 HIDDEN_OPTIONS = "fencing rounds"
-"""The options that the help does not show, separated by spaces."""
