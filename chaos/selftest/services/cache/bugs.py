@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from tenfold.chaos.selftest.bugs.patch import collect_bugs, plant
+from tenfold.chaos.selftest.bugs.patch import Patch, collect_bugs, plant
 from tenfold.client.cache import Cache
 from tenfold.client.kv.results import Key
 from tenfold.cluster.errors import TenfoldError
@@ -106,7 +106,13 @@ def cache_invalidation_race(writes: WriteBuffer, key: bytes, index: int, *, is_e
         ORIGINAL_ON_EXTERNAL_WRITE(writes, key, index, is_expiry=is_expiry)
 
 
-@plant(WriteOrdering, "_applied_by", workload="cache")
+def _keep_unproposed_write(writes: WriteBuffer, key: bytes, index: int, *, is_expiry: bool = False) -> None:
+    """Do not discard an outdated write, which would hide the bug below."""
+    if not writes.is_unproposed(key):
+        ORIGINAL_ON_EXTERNAL_WRITE(writes, key, index, is_expiry=is_expiry)
+
+
+@plant(WriteOrdering, "_applied_by", Patch(WriteBuffer, "on_external_write", _keep_unproposed_write), workload="cache")
 def cache_overlooks_transactions(ordering: WriteOrdering, step: Txn) -> list[TxnOp]:
     """A write-back database stores its earlier value over the write of a transaction."""
     return []
