@@ -121,8 +121,8 @@ def possible_calls(client, key, number, dumped_list):
     ]
 
 
-async def result_of(call, delay_s):
-    await asyncio.sleep(delay_s)
+async def result_of(world, call, delay_s):
+    await world.advance_time(delay_s)
     try:
         return await call.send()
     except TenfoldError as error:
@@ -212,7 +212,9 @@ class Run:
         return possible_calls(client, key, next(self._numbers), self._dumped_list)
 
     async def _play_round(self, calls):
-        results = await asyncio.gather(*(result_of(call, self._random.uniform(0, 0.002)) for call in calls))
+        results = await asyncio.gather(
+            *(result_of(self._world, call, self._random.uniform(0, 0.002)) for call in calls)
+        )
         outcomes = list(zip(calls, results, strict=True))
         self._history.append(f"{self._values}: {[(call.name, *call.keys, result) for call, result in outcomes]}")
         assert self._refused_share or UNKNOWN not in results, self._describe("a call has failed without a fault")
@@ -220,7 +222,7 @@ class Run:
             on_key = [(call, result) for call, result in outcomes if key in call.keys]
             self._values[key] = values_after(self._values[key], on_key)
             assert self._values[key], self._describe(f"no order explains the results on {key}")
-        await asyncio.sleep(self._random.choice(PAUSES_S))
+        await self._world.advance_time(self._random.choice(PAUSES_S))
 
     def _describe(self, problem):
         return "\n".join((problem, *self._history))
