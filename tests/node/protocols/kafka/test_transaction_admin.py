@@ -6,7 +6,7 @@ import pytest
 from kio.index import load_request_schema
 from kio.schema.errors import ErrorCode
 
-from tenfold.chaos.selftest.workloads.stream.kafka.protocol import build_message
+from tenfold.chaos.selftest.services.stream.kafka.protocol import build_message
 from tenfold.cluster.access.credential import Credential
 from tenfold.cluster.access.grants import parse_grant
 from tenfold.node.engines.features import FEATURE_EXPIRED_OUTCOME
