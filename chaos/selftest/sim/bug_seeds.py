@@ -12,8 +12,6 @@ from pathlib import Path
 
 import msgspec
 
-import tenfold
-
 PATH = Path(__file__).with_suffix(".json")
 SIMULATED_PACKAGES = ("cluster", "node", "client", "chaos/nemesis", "chaos/selftest")
 
@@ -45,7 +43,7 @@ def write_records(records: Mapping[str, Record]) -> None:
 def digest_of_code() -> str:
     """Return a short hash of the source that a simulation runs."""
     digest = hashlib.sha256()
-    root = Path(tenfold.__file__).parent
+    root = Path(__file__).parents[3]
     for package in SIMULATED_PACKAGES:
         for path in sorted((root / package).rglob("*.py")):
             digest.update(path.read_bytes())
