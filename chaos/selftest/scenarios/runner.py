@@ -68,6 +68,9 @@ class ScenarioRunner(BaseWorkload):
         except Unfinished as problem:
             record("info", note=f"{execution} {problem}", error="TIMED_OUT")
         except (NoOccasion, OSError) as obstacle:
+            # Only probes open sockets themselves. In a journey, such an error is the harness's own.
+            if scenario.is_journey and not isinstance(obstacle, NoOccasion | TimeoutError):
+                raise
             record("info", note=str(obstacle) or f"a request of {execution} timed out")
         except TenfoldError as error:
             note = f"a request of {execution} failed: {error.message}"

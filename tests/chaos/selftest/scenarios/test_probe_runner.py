@@ -1,12 +1,13 @@
-"""Which probes run again in a later failover."""
+"""Which scenarios run, which run again in a later failover, and what their errors mean."""
 
-from unittest.mock import AsyncMock
+from contextlib import nullcontext
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
 from tenfold.chaos.nemesis.failover import Failover
 from tenfold.chaos.selftest.scenarios.runner import ScenarioRunner
-from tenfold.chaos.selftest.scenarios.scenario import NoOccasion, OnFailover, Scenario, Violated
+from tenfold.chaos.selftest.scenarios.scenario import NoOccasion, OnFailover, Scenario, Violated, journeys
 from tenfold.chaos.selftest.services.queue.probes import REDELIVERED
 from tests.chaos.selftest.scenarios.stages import mock_stage
 
@@ -42,3 +43,17 @@ def test_a_scenario_runs_only_on_a_stage_that_meets_its_needs(need, obstacle):
     probes = [Scenario(REDELIVERED, AsyncMock(), **need)]
     assert ScenarioRunner(mock_stage(), probes).failovers is not None
     assert ScenarioRunner(mock_stage(**obstacle), probes).failovers is None
+
+
+@pytest.mark.parametrize(("error", "ends_the_run"), [(TimeoutError(), False), (PermissionError(), True)])
+async def test_an_error_of_the_host_in_a_journey_ends_the_run_unless_it_is_a_timeout(error, ends_the_run):
+    async def fail(journey):
+        raise error
+
+    recorder = MagicMock()
+    runner = ScenarioRunner(mock_stage(recorder=recorder), journeys(REDELIVERED, fail))
+    await runner.open()
+    with pytest.raises(PermissionError) if ends_the_run else nullcontext():
+        await runner.read_back()
+    outcomes = [call.args[0] for call in recorder.record_probe.call_args_list]
+    assert outcomes == (["invoke"] if ends_the_run else ["invoke", "info"])
