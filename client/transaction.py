@@ -46,8 +46,6 @@ class BufferedOp(NamedTuple):
     op: TxnOp
     has_indexes: bool
     """Whether it writes to a table with secondary indexes."""
-    message: OutgoingMessage | None = None
-    """The message of a send. `op` is then for the first partition, and the commit chooses the actual one."""
 
 
 class Transaction:
@@ -82,6 +80,8 @@ class Transaction:
         # Hashing gives every token the same length.
         self._token = sha256(b"transaction\0" + as_bytes(token, "token")).digest() if token else b""
         self._writes: list[BufferedOp] = []
+        # The messages of the sends, by their position in `_writes`. The commit chooses each one's partition.
+        self._messages: dict[int, OutgoingMessage] = {}
         self._version_checks: dict[ItemAddress, BufferedOp] = {}  # of the items that were read
         self._written_items: set[ItemAddress] = set()
         self._ended = False
@@ -117,7 +117,8 @@ class Transaction:
         queue_name = as_text(queue, "queue")
         body = as_bytes(body, "body")
         message = OutgoingMessage(queue_name, body, priority, delay_ms, group)
-        self._buffer(f"queue {queue!r}", message.to_unrouted_op(), message=message)
+        self._buffer(f"queue {queue!r}", message.to_unrouted_op())
+        self._messages[len(self._writes) - 1] = message
 
     async def ack(self, message: Message) -> None:
         """Acknowledge a received message when the transaction commits.
@@ -128,9 +129,7 @@ class Transaction:
 
     done = ack  # a deprecated alias from the first release
 
-    def _buffer(
-        self, target: str, op: TxnOp, has_indexes: bool = False, message: OutgoingMessage | None = None
-    ) -> None:
+    def _buffer(self, target: str, op: TxnOp, has_indexes: bool = False) -> None:
         """Add an operation to the transaction. Raises InvalidArgument if the transaction has ended.
 
         `target` names the operation's table, key or queue for error messages. `has_indexes` says that it writes to a
@@ -139,7 +138,7 @@ class Transaction:
         """
         if self._ended:
             raise invalid("transaction", "already ended; use it only inside its `with` block")
-        buffered = BufferedOp(target, op, has_indexes, message)
+        buffered = BufferedOp(target, op, has_indexes)
         if op.layer == "items":
             item_op = ItemOp.FromString(op.body)
             address = ItemAddress(item_op.table, op.key, item_op.sort)
@@ -183,7 +182,7 @@ class Transaction:
         # prepared write of an item asks for the transaction's outcome and applies it.
         defer_second_phase = all(op.layer == "items" for op in ops)
         transactions = self._items.transactions
-        has_messages = any(buffered.message for buffered in buffered_ops)
+        has_messages = bool(self._messages)
         # A repetition must find its token, whichever partitions it chooses for the messages.
         primary = max(transactions.shard_of(op.key) for op in ops) if self._token and has_messages else SHARD_OF_KEY
 
@@ -200,7 +199,8 @@ class Transaction:
         try:
             if not has_messages:
                 return await run(ops)
-            writes = [buffered.message or buffered.op for buffered in buffered_ops]
+            first_write = len(ops) - len(self._writes)  # The checks of versions come first.
+            writes = [self._messages.get(position - first_write, op) for position, op in enumerate(ops)]
             with transactions.context.within(self._deadline_s):
                 return await self._sender.commit(writes, run, self._deadline_s)
         except TenfoldError as error:
