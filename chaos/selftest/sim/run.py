@@ -351,7 +351,7 @@ class Run:
         return max(self._check_interval_s, LIGHT_CHECK_SHARE * self.loop.now if self.options.is_light else 0.0)
 
     def _has_clock_faults(self, *own_kinds: str) -> bool:
-        kinds = [fault.kind for fault in (*self.schedule, *self.options.timeline)]
+        kinds = [fault.kind for fault in self.schedule] + [entry.kind for entry in self.options.timeline]
         return any(kind in own_kinds or has_effect(kind, Effect.SKEWS_CLOCK) for kind in kinds)
 
     def _create_scenarios(self) -> SimulatedWorkload:

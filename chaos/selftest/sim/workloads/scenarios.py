@@ -118,7 +118,7 @@ class SimulatedScenarios(SimulatedWorkload):
 
     def timeline_probes(self, nemesis: Nemesis) -> TimelineProbes | None:
         probes = self._driver.failovers
-        return probes and TimelineProbes(nemesis, probes, SimulatedLeaders(self.cluster))
+        return None if probes is None else TimelineProbes(nemesis, probes, SimulatedLeaders(self.cluster))
 
     async def read_back(self) -> None:
         await super().read_back()
