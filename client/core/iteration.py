@@ -7,31 +7,44 @@ A consumer's generator counts an item as processed when it is resumed. It cannot
 if that loop failed and another one began. `Deliveries` therefore gives each loop a `DeliveryLoop` of its own. If a
 loop ends while it holds an item, the generator is *abandoned*: it is closed, which releases the item, and replaced.
 
-The next loop then gets that item again. This is expected after a `for` statement was left. In any other case the item
-is *in doubt*: the program may have processed it, so the next request raises an error instead of repeating it silently.
+The next loop then gets that item again. This is expected after a `for` statement was left. If a wrapper has stopped
+early, or if loops keep ending for no visible reason and without progress, the item is *in doubt*: the program may have
+processed it, so the next request raises an error instead of repeating it silently.
+
+A *lane* is a generator that serves one worker, which is a thread or a task. While that worker is busy with an item,
+another one gets a lane of its own or an error, so that its request cannot acknowledge the item.
 """
 
 from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextlib import suppress
-from copy import copy
-from types import CodeType, FrameType
-from typing import Any, TypeVar
+from types import FrameType
+from typing import Any, Generic, TypeVar
 
 from tenfold.client.core.context import ClientContext
-from tenfold.client.core.loops import ProgramLoop, begins_statement, is_at_yield, is_awaiting
+from tenfold.client.core.loops import Ending, ProgramLoop
 from tenfold.client.core.request import raise_if_error
+from tenfold.client.core.tasks import Tasks
+from tenfold.client.core.workers import Worker
 from tenfold.cluster.errors import TenfoldError, invalid
 
 T = TypeVar("T")
 
-_IN_DOUBT = (
+UNEXPLAINED_ENDINGS_MAX = 5
+"""After this many unexplained endings with no item processed between them, the program is taken to repeat itself."""
+
+_STOPPED_EARLY = (
     "cannot tell whether its last item was processed, because an iterator over it stopped early, as `islice` and "
     "`next(iter(consumer))` do; that item will be delivered again. Use a single `for` statement, call "
     "`next(consumer)`, or create `items = itertools.chain(consumer)` once and take all slices from that"
+)
+_NO_PROGRESS = (
+    f"cannot tell whether its last item was processed, because {UNEXPLAINED_ENDINGS_MAX} loops or threads in a row "
+    "ended without asking for a second item; their items will be delivered again. Use a `for` statement directly "
+    "over the consumer"
 )
 _IN_USE = "another thread or task is looping over it; give each its own consumer"
 
@@ -91,133 +104,100 @@ class Iteration(AsyncGenerator[T, None]):
         await self._items.aclose()
 
     @property
-    def is_at_item(self) -> bool:
-        """Whether the generator has yielded an item, and has not been resumed or closed since."""
-        frame = getattr(self._items, "ag_frame", None)
-        return frame is not None and is_at_yield(frame)
-
-    @property
     def has_failed(self) -> bool:
         """Whether an error or a cancellation has ended the generator."""
         return self._failure is not None
 
 
-class Deliveries(AsyncGenerator[T, None]):
-    """An iterator whose items count as processed only if the loop that received them asks for more.
+class Doubt:
+    """Remembers how a consumer's loops have ended, to refuse a request that would repeat a processed item."""
 
-    `start` returns a generator that begins at the first unprocessed item. It is called again after an interruption.
-    With `is_divisible`, several such generators can run at once, and each item goes to one of them.
-    """
+    def __init__(self) -> None:
+        self.unexplained = 0  # endings since an item was last processed
+        self._has_stopped_early = False
 
-    created_by: tuple[SeparateLoops, CodeType] | None = None  # the function that called `aiter(consumer)`, if any
+    def note(self, ending: Ending) -> None:
+        """Record the end of a loop that held an item."""
+        if ending is Ending.STOPPED_EARLY:
+            self._has_stopped_early = True
+        elif ending is Ending.UNEXPLAINED:
+            self.unexplained += 1
 
-    def __init__(
-        self,
-        context: ClientContext,
-        start: Callable[[], AsyncGenerator[T, None]],
-        deadline_s: float | None = None,
-        *,
-        guards_own_waits: bool = False,
-        is_divisible: bool = False,
-    ) -> None:
-        self._tasks = context.tasks
-        self._start: Callable[[], Iteration[T]] = lambda: Iteration(
-            context, start(), deadline_s, guards_own_waits=guards_own_waits
-        )
-        self.is_divisible = is_divisible
-        self._begin()
+    def raise_once(self) -> None:
+        """Raise InvalidArgument if an item is in doubt, and forget that doubt."""
+        if self._has_stopped_early or self.unexplained >= UNEXPLAINED_ENDINGS_MAX:
+            problem = _STOPPED_EARLY if self._has_stopped_early else _NO_PROGRESS
+            self._has_stopped_early, self.unexplained = False, 0
+            raise invalid("consumer", problem)
 
-    def _begin(self) -> None:
-        self._items = self._start()
-        self._holder: ProgramLoop | None = None  # the loop that has the current item; None outside a loop
-        self._user: ProgramLoop | None = None  # the loop that has the current item or waits for the next
+
+class _Lane(Generic[T]):
+    """One generator of a consumer, with the worker and the loop that have its current item."""
+
+    def __init__(self, tasks: Tasks, start: Callable[[], Iteration[T]], doubt: Doubt) -> None:
+        self._tasks = tasks
+        self._start = start
+        self._doubt = doubt
+        self.items = start()
+        self.worker = Worker(None)
+        self.holder: ProgramLoop | None = None  # None outside a loop
+        self.requests = 0  # that are under way
+        self.is_exhausted = False
+        self.request_turn = asyncio.Lock()  # A thread's interrupted wait ends before its next one begins.
+        self._restart_turn = asyncio.Lock()  # An abandoned generator is closed before the next one starts.
+        self._is_at_item = False
         self._is_abandoned = False
-        self.has_item_in_doubt = False
-        self._turn = asyncio.Lock()  # An abandoned generator is closed before the next one starts.
 
-    def divide(self) -> Deliveries[T]:
-        """Return an independent iterator over the same source."""
-        other = copy(self)
-        other._begin()
-        return other
+    @property
+    def has_item(self) -> bool:
+        """Whether the next request would count an item as processed."""
+        return self._is_at_item and not self._is_abandoned and not self.worker.is_interrupted
 
-    def __aiter__(self) -> DeliveryLoop[T]:
-        return self.begin_loop(sys._getframe().f_back)
+    @property
+    def is_free(self) -> bool:
+        """Whether its worker neither has an item nor waits for one."""
+        return self.worker.is_interrupted or not (self.requests or self.has_item)
 
-    def begin_loop(self, caller: FrameType | None, parent: ProgramLoop | None = None) -> DeliveryLoop[T]:
-        """Return the iterator of a new loop, which the frame `caller` begins."""
-        return DeliveryLoop(self, ProgramLoop(caller, parent, self._holder))
+    def assign(self, worker: Worker) -> None:
+        """Make this the lane of `worker`."""
+        if self.worker.is_interrupted:
+            self._is_abandoned = True  # Nobody may have seen the item.
+        self.worker = worker
 
-    def claim(self, loop: ProgramLoop) -> bool:
-        """Reserve this iterator for the thread or task of `loop`. Return False if another one is using it."""
-        user = self._user
-        if user is not None and user is not loop and loop.competes_with(user):
-            return False
-        if user is None or not user.is_within(loop):
-            self._user = loop
-        return True
-
-    async def next_for(self, loop: ProgramLoop | None = None, /) -> T:
+    async def next_for(self, loop: ProgramLoop | None) -> T:
         """Return the next item to `loop`. Raises InvalidArgument if the previous item is in doubt."""
-        if loop is not self._holder or (self.has_item_in_doubt and loop is None):
+        if loop is not self.holder or not self._is_at_item or self._is_abandoned:
             loop = self._change_loop(loop)
-        if self._is_abandoned or self._items.has_failed:
+        if self._is_abandoned or self.items.has_failed:
             await self._restart()
-        self._holder = None
-        item = await self._items.asend()
-        self._holder = loop
+        if self._is_at_item:
+            self._doubt.unexplained = 0
+        self.holder, self._is_at_item = None, False
+        try:
+            item = await self.items.asend()
+        except StopAsyncIteration:
+            self.is_exhausted = True
+            raise
+        self.holder, self._is_at_item = loop, True
         return item
-
-    __anext__ = asend = next_for
 
     def _change_loop(self, loop: ProgramLoop | None) -> ProgramLoop | None:
         """Decide whether a request of `loop` continues the holder's loop, and return the holder of the next item."""
-        holder = self._holder
-        if holder is not None and not self._is_abandoned:
+        holder = self.holder
+        if holder is not None and self.has_item:
             if loop is None or holder.is_within(loop):
                 return holder  # A plain `next` in the body of a loop continues that loop.
             if not loop.is_within(holder) and not loop.alternates_with(holder):
-                self._release(is_in_doubt=True)  # The holder may have failed, or may be an outer loop.
-        if self.has_item_in_doubt:
-            self.has_item_in_doubt = False
-            raise invalid("consumer", _IN_DOUBT)
+                self._doubt.note(holder.ending_when_displaced())
+                self.release()
+        self._doubt.raise_once()
         if loop is not None:
             loop.note_turn()
         return loop
 
-    async def athrow(self, *error: Any) -> T:
-        """Raise an exception in the generator."""
-        return await self._items.athrow(*error)
-
-    async def aclose(self) -> None:
-        """End the iteration. The current item does not count as processed."""
-        await self._restart()  # This waits for a release that is under way. A new generator has nothing to release.
-        self._holder = None
-        self.has_item_in_doubt = False
-        await self._items.aclose()
-
-    def abandon(self) -> None:
-        """Make sure that the current item does not count as processed. Any thread may call this."""
+    def release(self) -> None:
+        """Give up the current item, which does not count as processed. Any thread may call this."""
         self._is_abandoned = True
-
-    def on_loop_ended(self, loop: ProgramLoop, dropper: FrameType | None = None) -> None:
-        """Release the item that a loop still holds. The garbage collector may call this in any thread."""
-        if self._holder is loop:
-            self._release(is_in_doubt=not self._is_abandoned and not loop.was_left(dropper))
-        if self._user is loop:
-            self._user = None
-
-    def __del__(self) -> None:
-        if self.created_by is not None and self._items.is_at_item and not self._is_abandoned:
-            loops, code = self.created_by
-            dropper = sys._getframe().f_back
-            if dropper is not None and dropper.f_code is code and is_awaiting(dropper):
-                loops.has_item_in_doubt = True  # as after `await anext(aiter(consumer))`
-
-    def _release(self, *, is_in_doubt: bool) -> None:
-        if is_in_doubt:
-            self.has_item_in_doubt = True
-        self.abandon()
         if self._tasks.owner_loop is not None:
             with suppress(RuntimeError):  # The event loop is closed.
                 self._tasks.owner_loop.call_soon_threadsafe(self._restart_in_background)
@@ -228,73 +208,171 @@ class Deliveries(AsyncGenerator[T, None]):
 
     async def _restart(self) -> None:
         """Replace the generator if it was abandoned or has failed."""
-        async with self._turn:
-            if self._is_abandoned or self._items.has_failed:
-                await self._items.aclose()
-                self._items = self._start()
-                self._holder = None
-                self._is_abandoned = False
+        async with self._restart_turn:
+            if self._is_abandoned or self.items.has_failed:
+                await self.items.aclose()
+                self.items = self._start()
+                self.holder = None
+                self._is_at_item = self._is_abandoned = self.is_exhausted = False
+
+    async def close(self) -> None:
+        """Close the generator. The current item does not count as processed."""
+        await self._restart()  # This waits for a release that is under way. A new generator has nothing to release.
+        self.holder, self._is_at_item = None, False
+        await self.items.aclose()
 
 
-class SeparateLoops:
-    """Passes doubt from one loop to the next, for a consumer that creates new `Deliveries` for each."""
+class Deliveries(AsyncGenerator[T, None]):
+    """An iterator whose items count as processed only if the worker and the loop that received them ask for more.
 
-    def __init__(self) -> None:
-        self.has_item_in_doubt = False
+    `start` returns a generator that begins at the first unprocessed item. It is called again after an interruption.
+    With `is_divisible`, several such generators can run at once, and each item goes to one of them.
+    All iterators of a consumer share its `doubt`. `caller` is the frame that has asked the consumer for this one.
+    """
 
-    def begin(self, deliveries: Deliveries[T], caller: FrameType | None) -> Deliveries[T]:
-        """Return `deliveries`, prepared for the frame `caller`, which has asked the consumer for an iterator."""
-        deliveries.has_item_in_doubt, self.has_item_in_doubt = self.has_item_in_doubt, False
-        if caller is not None and not begins_statement(caller):
-            deliveries.created_by = self, caller.f_code
-        return deliveries
+    _lanes: tuple[_Lane[T], ...] = ()  # Other threads read this, so it is replaced instead of changed.
+
+    def __init__(
+        self,
+        context: ClientContext,
+        start: Callable[[], AsyncGenerator[T, None]],
+        doubt: Doubt,
+        caller: FrameType | None,
+        deadline_s: float | None = None,
+        *,
+        guards_own_waits: bool = False,
+        is_divisible: bool = False,
+    ) -> None:
+        def iterate() -> Iteration[T]:
+            return Iteration(context, start(), deadline_s, guards_own_waits=guards_own_waits)
+
+        self._create_lane: Callable[[], _Lane[T]] = lambda: _Lane(context.tasks, iterate, doubt)
+        self._doubt = doubt
+        self._is_divisible = is_divisible
+        self._own_loop = ProgramLoop(caller)  # It takes the items that no other loop takes, and ends with this object.
+        self._lanes = (self._create_lane(),)
+
+    def __aiter__(self) -> DeliveryLoop[T]:
+        return self.begin_loop(sys._getframe().f_back)
+
+    def begin_loop(self, caller: FrameType | None, parent: ProgramLoop | None = None) -> DeliveryLoop[T]:
+        """Return the iterator of a new loop, which the frame `caller` begins."""
+        return DeliveryLoop(self, ProgramLoop(caller, parent, [lane.holder for lane in self._lanes]))
+
+    def asend(self, value: None = None, /) -> Coroutine[Any, Any, T]:
+        """Return the next item. The worker is the calling task, even if `wait_for` awaits the result in another."""
+        if self._own_loop.is_statement:  # No other task can reach the iterator of an `async for`.
+            return self._lanes[0].next_for(None)
+        return self.next_for_task(Worker.of_task(), None)
+
+    __anext__ = asend
+
+    async def next_for_task(self, worker: Worker, iterator: DeliveryLoop[T] | None) -> T:
+        """Return the next item of `iterator`, or of this object itself, to a task."""
+        loop = self._own_loop if iterator is None else iterator.loop
+        if not loop.is_statement and not loop.requested_at:  # Once is enough to recognize `anext(aiter(consumer))`.
+            loop.note_request(sys._getframe().f_back)
+        lane = self._claim(worker, may_divide=False)
+        lane.requests += 1
+        try:
+            return await lane.next_for(None if iterator is None else loop)
+        finally:
+            lane.requests -= 1
+
+    def note_request(self, caller: FrameType | None) -> None:
+        """Record the frame that is about to have `next_for_thread` run. Its own thread calls this."""
+        self._own_loop.note_request(caller)
+
+    async def next_for_thread(self, worker: Worker, loop: ProgramLoop | None = None) -> T:
+        """Return the next item of `loop`, or of this object itself, to a thread."""
+        lane = self._claim(worker, may_divide=self._is_divisible)
+        lane.requests += 1
+        try:
+            async with lane.request_turn:
+                return await lane.next_for(loop)
+        finally:
+            lane.requests -= 1
+
+    def _claim(self, worker: Worker, *, may_divide: bool) -> _Lane[T]:
+        """Return the lane that serves `worker`. Raises InvalidArgument if it would need a new one and may not."""
+        lane = self._lanes[0]
+        if len(self._lanes) > 1:
+            lane = self._choose_lane(worker)
+        elif lane.worker.runner is not worker.runner and not lane.is_free and lane.worker.is_busy:
+            if not may_divide:
+                raise invalid("consumer", _IN_USE)
+            lane = self._add_lane()
+        lane.assign(worker)
+        return lane
+
+    def _choose_lane(self, worker: Worker) -> _Lane[T]:
+        """Return a lane of a consumer whose workers have overlapped. None of those continues another's work."""
+        if orphans := [lane for lane in self._lanes if lane.has_item and lane.worker.has_ended]:
+            self._doubt.note(Ending.UNEXPLAINED)
+            for lane in orphans:
+                lane.release()
+        own = [lane for lane in self._lanes if lane.worker.runner is worker.runner]
+        free = [lane for lane in self._lanes if lane.is_free]
+        # A lane that has gone idle says nothing about the items that other lanes have released since.
+        if running := [lane for lane in own + free if not lane.is_exhausted]:
+            return min(running, key=lambda lane: lane.is_free)
+        if own or all(lane.is_exhausted for lane in self._lanes):
+            return own[0] if own else self._lanes[0]
+        return self._add_lane()
+
+    def _add_lane(self) -> _Lane[T]:
+        self._lanes = (*(lane for lane in self._lanes if not lane.is_exhausted), self._create_lane())
+        return self._lanes[-1]
+
+    async def athrow(self, *error: Any) -> T:
+        """Raise an exception in the generator."""
+        return await self._lanes[0].items.athrow(*error)
+
+    async def aclose(self) -> None:
+        """End the iteration. The current items do not count as processed."""
+        for lane in self._lanes:
+            await lane.close()
+
+    def on_loop_ended(self, loop: ProgramLoop, dropper: FrameType | None) -> None:
+        """Release the items that a loop still holds. The garbage collector may call this in any thread."""
+        for lane in self._lanes:
+            if lane.holder is loop:
+                if lane.has_item:
+                    self._doubt.note(loop.ending_when_dropped(dropper))
+                lane.release()
+
+    def __del__(self) -> None:
+        if any(lane.has_item for lane in self._lanes):  # The event loop closes the generators, which releases these.
+            self._doubt.note(self._own_loop.ending_when_dropped(sys._getframe().f_back))
 
 
 class DeliveryLoop(AsyncGenerator[T, None]):
     """The iterator of one loop over `Deliveries`. Python drops it when that loop ends."""
 
     def __init__(self, deliveries: Deliveries[T], loop: ProgramLoop) -> None:
-        self._consumer = deliveries
-        self._deliveries = deliveries  # These differ after `divide_if_in_use`.
-        self._loop = loop
-        self._is_blocking = False
+        self._deliveries = deliveries
+        self.loop = loop
 
     def __aiter__(self) -> DeliveryLoop[T]:
         return self.begin_loop(sys._getframe().f_back)
 
     def begin_loop(self, caller: FrameType | None) -> DeliveryLoop[T]:
         """Return the iterator of a loop over this iterator, so that the end of that loop is noticed too."""
-        return self._deliveries.begin_loop(caller, self._loop)
+        return self._deliveries.begin_loop(caller, self.loop)
 
-    def note_blocking_request(self, caller: FrameType | None) -> None:
-        """Record that a thread is about to ask for the next item. That thread calls this, and then has `claim` run."""
-        self._is_blocking = True
-        self._loop.note_blocking_request(caller)
-
-    def divide_if_in_use(self) -> bool:
-        """Give this loop items of its own if another thread is using the consumer. Return whether that was done."""
-        if not self._deliveries.is_divisible or self._deliveries.claim(self._loop):
-            return False
-        self._deliveries = self._deliveries.divide()
-        return True
-
-    def claim(self) -> None:
-        """Raise InvalidArgument if another thread or task is using the consumer."""
-        if not self._deliveries.claim(self._loop):
-            raise invalid("consumer", _IN_USE)
-
-    async def asend(self, value: None = None, /) -> T:
-        """Return the next item."""
-        if not self._is_blocking:
-            self._loop.worker = asyncio.current_task()
-            self.claim()
-        try:
-            return await self._deliveries.next_for(self._loop)
-        except StopAsyncIteration:
-            self._deliveries.on_loop_ended(self._loop)
-            raise
+    def asend(self, value: None = None, /) -> Coroutine[Any, Any, T]:
+        """Return the next item to the calling task."""
+        return self._deliveries.next_for_task(Worker.of_task(), self)
 
     __anext__ = asend
+
+    def note_request(self, caller: FrameType | None) -> None:
+        """Record the frame that is about to have `next_for_thread` run. Its own thread calls this."""
+        self.loop.note_request(caller)
+
+    async def next_for_thread(self, worker: Worker) -> T:
+        """Return the next item to a thread."""
+        return await self._deliveries.next_for_thread(worker, self.loop)
 
     async def athrow(self, *error: Any) -> T:
         """Raise an exception in the generator."""
@@ -304,11 +382,5 @@ class DeliveryLoop(AsyncGenerator[T, None]):
         """End the iteration. The current item does not count as processed."""
         await self._deliveries.aclose()
 
-    def abandon(self) -> None:
-        """Make sure that the current item does not count as processed."""
-        self._deliveries.abandon()
-
     def __del__(self) -> None:
-        self._deliveries.on_loop_ended(self._loop, sys._getframe().f_back)
-        if self._deliveries is not self._consumer and self._deliveries.has_item_in_doubt:
-            self._consumer.has_item_in_doubt = True
+        self._deliveries.on_loop_ended(self.loop, sys._getframe().f_back)

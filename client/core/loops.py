@@ -5,68 +5,106 @@ A *loop* is one result of `iter(consumer)`. It ends when Python drops that itera
 such as `islice`, has usually handed it to code that does. Both make exactly the same calls to the iterator, and a
 finalizer cannot see the exception that is being raised.
 
-The only evidence is the bytecode instruction at which the program stands. It is used to recognize a statement that was
-left, and never to acknowledge an item. If it is misread, the program gets an error or a redelivery, and loses nothing.
+The main evidence is the bytecode instruction at which the program stands. A wrapper that stops is dropped by the very
+instruction that asked it for an item, whereas a statement is left from its body. The evidence is never used to
+acknowledge an item. If it is misread, the program gets an error or a redelivery, and loses nothing.
 """
 
 from __future__ import annotations
 
-import asyncio
-import threading
-from inspect import CO_GENERATOR
+import sys
+from collections.abc import Collection
+from enum import Enum, auto
+from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from opcode import opname
 from types import CodeType, FrameType
-from typing import Any
 
-_ENDS_STATEMENT_NORMALLY = ("FOR_ITER", "END_FOR", "POP_ITER")
-_REPLACES_VARIABLE = ("STORE_FAST", "STORE_NAME", "STORE_GLOBAL", "STORE_DEREF", "STORE_ATTR", "DELETE_")
+_FINISHES_WITH_ITERATOR = ("END_FOR", "END_ASYNC_FOR", "END_SEND", "POP_ITER", "DELETE_")
 _CLOSES_GENERATOR = ("YIELD_VALUE", "RESUME", "RERAISE")
+_PASSES_ITEMS_ON = ("__next__", "__anext__", "<listcomp>", "<setcomp>", "<dictcomp>")
 _INSTRUCTION_BYTES = 2
+_HANDLER_END_INSTRUCTIONS = 3
+"""The end of `except ... as error` is POP_EXCEPT, and two more instructions that clear the variable."""
+
+
+class Ending(Enum):
+    """How a loop that holds an item has ended."""
+
+    LEFT = auto()
+    STOPPED_EARLY = auto()
+    UNEXPLAINED = auto()
 
 
 class ProgramLoop:
     """What is known about one loop. It has no reference to the iterator or to a frame, which would keep those alive."""
 
-    def __init__(self, caller: FrameType | None, parent: ProgramLoop | None, holder: ProgramLoop | None) -> None:
+    def __init__(
+        self, caller: FrameType | None, parent: ProgramLoop | None = None, holders: Collection[ProgramLoop | None] = ()
+    ) -> None:
         """Record that `caller` has begun a loop, over the iterator of `parent` or else over the consumer itself.
 
-        `holder` is the loop that has the consumer's current item.
+        `holders` are the loops that have one of the consumer's items.
         """
+        while caller is not None and caller.f_code.co_name == "__aiter__":  # A proxy passes the call on.
+            caller = caller.f_back
+        instruction = "" if caller is None else _instruction(caller)
         self._parent = parent
-        self._earlier_holder = holder
-        self._is_statement = caller is not None and begins_statement(caller)
-        self._is_direct = self._is_statement  # Nothing stands between the statement and the consumer.
-        self._statements: dict[CodeType, int] = {}  # where the `for` statements are that asked for the latest item
-        self.worker: threading.Thread | asyncio.Task[Any] | None = None
-        """The thread or task that asked for the latest item."""
+        self._earlier_holders = holders
+        self._earlier_exception = id(sys.exception())
+        self.is_statement = instruction in ("GET_ITER", "GET_AITER")
+        self.is_yield_from = instruction == "GET_YIELD_FROM_ITER"
+        self._is_direct = self.is_statement  # Nothing stands between the statement and the consumer.
+        self._is_wrapped = False  # A `for` statement gets the items through a wrapper.
+        self.requested_at: dict[CodeType, int] = {}  # the instructions that asked for the latest item
+        self._statements: dict[CodeType, int] = {}  # those of them that are `for` statements
 
-    def note_blocking_request(self, caller: FrameType | None) -> None:
-        """Record who asks for the next item: `caller`, and if that is a generator, the code that drives it."""
-        self.worker = threading.current_thread()
-        statements = {}
+    def note_request(self, caller: FrameType | None) -> None:
+        """Record who asks for the next item: `caller`, and if that is a wrapper, the code that drives it.
+
+        A function that calls `next` and handles no exceptions is a wrapper too: if it returns, nothing has failed.
+        """
+        requested_at, statements = {}, {}
         frame = caller
         while frame is not None:
-            if _instruction(frame) == "FOR_ITER":
-                statements[frame.f_code] = frame.f_lasti
-            if not _is_generator(frame):
+            code = frame.f_code
+            offset = requested_at[code] = _offset(frame)
+            if opname[code.co_code[offset]] == "FOR_ITER":
+                statements[code] = offset
+            is_wrapper = code.co_flags & CO_GENERATOR or code.co_name in _PASSES_ITEMS_ON
+            if not is_wrapper and (code in statements or code.co_exceptiontable or code.co_flags & CO_COROUTINE):
                 break
             frame = frame.f_back
-        self._statements = statements
-        self._is_direct = self._is_statement and frame is caller and bool(statements)
+        self.requested_at, self._statements = requested_at, statements
+        self._is_direct = self.is_statement and frame is caller and bool(statements)
+        self._is_wrapped = not self._is_direct and frame is not None and frame.f_code in statements
 
     def note_turn(self) -> None:
         """Record that the loop may have the next item."""
-        self._earlier_holder = None
+        self._earlier_holders = ()
 
-    def was_left(self, dropper: FrameType | None) -> bool:
-        """Return whether a `for` statement was left from its body, given the frame that drops the iterator."""
-        if self._is_direct:
-            return True
+    def ending_when_dropped(self, dropper: FrameType | None) -> Ending:
+        """Return how the loop has ended, given the frame that is dropping its iterator."""
         while dropper is not None and _is_generator(dropper) and _instruction(dropper) in _CLOSES_GENERATOR:
             dropper = dropper.f_back
-        if dropper is None or dropper.f_code not in self._statements:
-            return False
-        return not _instruction(dropper).startswith(_ENDS_STATEMENT_NORMALLY + _REPLACES_VARIABLE)
+        if dropper is None:
+            return Ending.LEFT if self._is_direct else Ending.UNEXPLAINED
+        exception = sys.exception()
+        if (exception is not None and id(exception) != self._earlier_exception) or _ends_handler(dropper):
+            return Ending.LEFT  # The iterator has lived on in a traceback.
+        instruction = _instruction(dropper)
+        if _is_generator(dropper) and instruction in ("POP_TOP", "POP_ITER"):
+            return Ending.STOPPED_EARLY  # A generator that breaks or returns is a wrapper that stops.
+        if self._is_direct:
+            return Ending.LEFT
+        requested_at = self.requested_at.get(dropper.f_code)
+        if requested_at == _offset(dropper) or instruction.startswith(_FINISHES_WITH_ITERATOR):
+            return Ending.STOPPED_EARLY
+        return Ending.UNEXPLAINED if requested_at is None or instruction.startswith("STORE_") else Ending.LEFT
+
+    def ending_when_displaced(self) -> Ending:
+        """Return how the loop has ended, given that another one asks for an item while its iterator still exists."""
+        # After a failure, a variable or a traceback may keep a wrapper alive.
+        return Ending.UNEXPLAINED if self._is_wrapped else Ending.STOPPED_EARLY
 
     def is_within(self, other: ProgramLoop) -> bool:
         """Return whether this is `other`, or a loop over its iterator."""
@@ -74,41 +112,28 @@ class ProgramLoop:
 
     def alternates_with(self, holder: ProgramLoop) -> bool:
         """Return whether both loops began together and serve the same statement, as in `zip(items, items)`."""
-        return self._earlier_holder is not holder and self._statements == holder._statements
-
-    def competes_with(self, other: ProgramLoop) -> bool:
-        """Return whether `other` is a separate loop in another thread or task that is still running."""
-        worker = other.worker
-        if worker is None or worker is self.worker or self.is_within(other) or other.is_within(self):
-            return False
-        return worker.is_alive() if isinstance(worker, threading.Thread) else not worker.done()
-
-
-def begins_statement(frame: FrameType) -> bool:
-    """Return whether a frame is getting the iterator of a `for` statement or of a comprehension."""
-    while frame.f_code.co_name == "__aiter__" and frame.f_back is not None:  # A proxy passes the call on.
-        frame = frame.f_back
-    return _instruction(frame) in ("GET_ITER", "GET_AITER")
-
-
-def is_awaiting(frame: FrameType) -> bool:
-    """Return whether a frame is in an `await` expression."""
-    return _instruction(frame) in ("SEND", "END_SEND")
-
-
-def is_at_yield(frame: FrameType) -> bool:
-    """Return whether a suspended generator has started, and so stands at a `yield`."""
-    return _instruction(frame) in ("YIELD_VALUE", "RESUME")
+        return holder not in self._earlier_holders and self._statements == holder._statements
 
 
 def _is_generator(frame: FrameType) -> bool:
-    return bool(frame.f_code.co_flags & CO_GENERATOR)
+    return bool(frame.f_code.co_flags & (CO_GENERATOR | CO_ASYNC_GENERATOR))
+
+
+def _ends_handler(frame: FrameType) -> bool:
+    """Return whether a frame is discarding an exception that it has handled."""
+    latest = frame.f_code.co_code[_offset(frame) :: -_INSTRUCTION_BYTES][:_HANDLER_END_INSTRUCTIONS]
+    return any(opname[operation] == "POP_EXCEPT" for operation in latest)
 
 
 def _instruction(frame: FrameType) -> str:
     """Return the name of the instruction that a frame is executing."""
+    return opname[frame.f_code.co_code[_offset(frame)]]
+
+
+def _offset(frame: FrameType) -> int:
+    """Return the position of the instruction that a frame is executing."""
     code = frame.f_code.co_code
     offset = max(0, frame.f_lasti)
     while offset and opname[code[offset]] == "CACHE":  # During a call, a frame may point at the instruction's cache.
         offset -= _INSTRUCTION_BYTES
-    return opname[code[offset]]
+    return offset

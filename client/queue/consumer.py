@@ -17,7 +17,7 @@ from inspect import isawaitable, iscoroutinefunction
 from math import inf
 
 from tenfold.client.core.arguments import as_int, to_milliseconds, type_error
-from tenfold.client.core.iteration import Deliveries, SeparateLoops
+from tenfold.client.core.iteration import Deliveries, Doubt
 from tenfold.client.core.tasks import Tasks, await_shielded
 from tenfold.client.core.user_threads import UserThreads
 from tenfold.client.queue.in_flight import InFlightMessages, MessageSource
@@ -71,11 +71,10 @@ class Consumer:
         self._concurrency = concurrency
         self._idle_s = inf if idle is None else idle
         self._start_holding = partial(InFlightMessages, queue, name, visibility, deadline_s)
-        self._loops = SeparateLoops()
+        self._doubt = Doubt()
 
     def __aiter__(self) -> AsyncGenerator[Message, None]:
-        deliveries = Deliveries(self._context, self._iterate, is_divisible=True)
-        return self._loops.begin(deliveries, sys._getframe().f_back)
+        return Deliveries(self._context, self._iterate, self._doubt, sys._getframe().f_back, is_divisible=True)
 
     def __await__(self) -> Generator[object, None, None]:
         """Run the handler on each message until the consumer is idle. Raises InvalidArgument if there is no handler."""

@@ -92,8 +92,8 @@ class WindowWorker(Member, ABC, Generic[WindowType]):
         """Return the next closed windows whose current version has not been delivered."""
 
     def __aiter__(self) -> AsyncGenerator[WindowType, None]:
-        deliveries = Deliveries(self._context, partial(self._process, yield_windows=True), self._deadline_s)
-        return self._loops.begin(deliveries, sys._getframe().f_back)
+        process = partial(self._process, yield_windows=True)
+        return Deliveries(self._context, process, self._doubt, sys._getframe().f_back, self._deadline_s)
 
     def __await__(self) -> Generator[Any, None, None]:
         return self.run().__await__()

@@ -15,7 +15,7 @@ def value_of(item):
 
 
 def forwarded(items):
-    for item in items:  # noqa: UP028 - `yield from` would also close the consumer.
+    for item in items:  # noqa: UP028 - `yield from` has its own recipe.
         yield item
 
 
@@ -114,15 +114,41 @@ def zipped_with_a_range(consumer, process):
         process(item)
 
 
-def zipped_in_a_variable(consumer, process):
-    numbered = zip(range(2), consumer, strict=False)
-    for _, item in numbered:
+def comprehension_over_a_zip(consumer, process):
+    [process(item) for _, item in zip(range(2), consumer, strict=False)]
+
+
+def generator_that_returns(consumer, process):
+    def take(count):
+        for number, item in enumerate(consumer, 1):
+            yield item
+            if number == count:
+                return
+
+    process(*take(2))
+
+
+def generator_that_breaks(consumer, process):
+    def take():
+        for item in consumer:
+            yield item
+            if value_of(item) == ITEMS[1]:
+                break
+
+    for item in take():
         process(item)
-    numbered = None
 
 
 def next_of_iter(consumer, process):
     process(next(consumer), next(iter(consumer)))
+
+
+def function_that_returns(consumer, process):
+    def take(count):
+        items = iter(consumer)
+        return [next(items) for _ in range(count)]
+
+    process(*take(2))
 
 
 def taken_while(consumer, process):
@@ -166,6 +192,49 @@ def with_cleanup(consumer, process):
             process(item)
 
 
+def through_a_class(consumer, process):
+    class Wrapper:
+        def __init__(self):
+            self.items = iter(consumer)
+
+        def __iter__(self):
+            return self
+
+        def __next__(self):
+            return next(self.items)
+
+    for item in Wrapper():
+        process(item)
+
+
+def wrapper_as_an_argument(consumer, process):
+    def run(numbered):
+        for _, item in numbered:
+            process(item)
+
+    run(enumerate(consumer))
+
+
+def expression_in_a_variable(consumer, process):
+    items = (item for item in consumer)
+    for item in items:
+        process(item)
+
+
+def through_yield_from(consumer, process):
+    def source():
+        yield from consumer
+
+    for item in source():
+        process(item)
+
+
+def next_of_a_variable(consumer, process):
+    items = iter(consumer)
+    while item := next(items, None):
+        process(item)
+
+
 COMPLETE = [
     zipped_consumer,
     grouper,
@@ -186,8 +255,11 @@ STOPPING_EARLY = [
     slice_of_a_generator,
     slice_of_an_expression,
     zipped_with_a_range,
-    zipped_in_a_variable,
+    comprehension_over_a_zip,
+    generator_that_returns,
+    generator_that_breaks,
     next_of_iter,
+    function_that_returns,
     taken_while,
 ]
 STATEMENTS = [
@@ -198,4 +270,9 @@ STATEMENTS = [
     inside_a_generator,
     comprehension,
     with_cleanup,
+    through_a_class,
+    wrapper_as_an_argument,
+    expression_in_a_variable,
+    through_yield_from,
+    next_of_a_variable,
 ]

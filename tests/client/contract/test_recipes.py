@@ -2,12 +2,14 @@
 
 import asyncio
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import islice
 
 import pytest
 
 from tenfold import InvalidArgument
+from tenfold.client.core.iteration import UNEXPLAINED_ENDINGS_MAX
 from tests.client.contract.programs import AsyncProgram, BlockingProgram
 from tests.client.contract.recipes import COMPLETE, ITEMS, STATEMENTS, STOPPING_EARLY, plain, value_of
 
@@ -106,10 +108,10 @@ async def test_after_a_failed_statement_the_next_loop_gets_its_item(world, servi
 @pytest.mark.parametrize("is_kept", [False, True])
 async def test_after_a_failure_inside_a_wrapper_one_loop_raises_and_the_next_gets_the_item(world, service, is_kept):
     def fail(items):
-        results = map(run.fail_at_second, items)
+        kept = map(run.fail_at_second, items) if is_kept else None
         with suppress(ZeroDivisionError):
-            list(results)
-        return results if is_kept else None
+            list(kept or map(run.fail_at_second, items))
+        return kept
 
     run = await Run.start(world, service)
     _kept = await run.program.call(fail, run.consumer)
@@ -117,6 +119,67 @@ async def test_after_a_failure_inside_a_wrapper_one_loop_raises_and_the_next_get
         await run.process_rest()
     await run.process_rest()
     assert (sorted(run.seen), await run.unacknowledged()) == (ITEMS, [])
+
+
+@blocking
+@pytest.mark.parametrize("keeps_errors", [False, True])
+async def test_a_retry_gets_the_item_although_the_failed_wrapper_still_exists(world, service, keeps_errors):
+    def work():
+        errors = []
+        for process in (run.fail_at_second, run.process):
+            numbered = enumerate(run.consumer)
+            try:
+                for _, item in numbered:
+                    process(item)
+            except ZeroDivisionError as error:
+                errors.append((error, numbered) if keeps_errors else None)
+
+    run = await Run.start(world, service)
+    await run.program.call(work)
+    assert (sorted(run.seen), await run.unacknowledged()) == (ITEMS, [])
+
+
+@blocking
+async def test_loops_that_keep_ending_without_a_visible_reason_or_progress_raise(world, service):
+    def work():
+        for _ in range(2 * UNEXPLAINED_ENDINGS_MAX):
+            numbered = zip(range(1), run.consumer, strict=False)
+            for _, item in numbered:
+                run.process(item)
+
+    run = await Run.start(world, service)
+    with pytest.raises(InvalidArgument, match="in a row ended without asking for a second item"):
+        await run.program.call(work)
+    assert (len(run.seen), sorted(await run.unacknowledged())) == (UNEXPLAINED_ENDINGS_MAX, ITEMS)
+
+
+@blocking
+@pytest.mark.parametrize("take", [next, lambda batches: list(islice(batches, 1))], ids=["next", "islice"])
+async def test_after_taking_one_batch_from_a_new_iterator_the_next_one_raises(world, service, take):
+    if service == "queue":
+        pytest.skip("only a stream has batches")
+
+    def work():
+        next(run.consumer.batches(2)) if take is next else take(run.consumer.batches(2))
+
+    run = await Run.start(world, service)
+    await run.program.call(work)
+    with pytest.raises(InvalidArgument, match="cannot tell"):
+        await run.program.call(work)
+    assert await run.unacknowledged() == ITEMS
+
+
+@asynchronous
+async def test_after_an_asynchronous_generator_that_returns_the_next_loop_raises(world, service):
+    async def take_one():
+        async for item in run.consumer:
+            yield item
+            return
+
+    run = await Run.start(world, service)
+    await run.program.loop(take_one(), run.process)
+    with pytest.raises(InvalidArgument, match="cannot tell"):
+        await run.program.loop(take_one(), run.process)
 
 
 # Threads and tasks
@@ -148,6 +211,91 @@ async def test_two_threads_share_a_queue_and_one_is_refused_a_stream(world, serv
         assert (len(threads), errors) == (2, [])
     else:
         assert errors == ["consumer: another thread or task is looping over it; give each its own consumer"]
+
+
+def pause(run, seconds):
+    run.program.client.queue.receive("nothing", wait=seconds)
+
+
+@blocking
+@pytest.mark.parametrize("form", ["next", "shared wrapper", "next in a loop"])
+async def test_a_thread_does_not_acknowledge_the_item_of_another(world, service, form):
+    def work(process):
+        if form == "next":
+            while item := next(run.consumer, None):
+                process(item)
+        elif form == "shared wrapper":
+            for _, item in shared:
+                process(item)
+        else:
+            for item in run.consumer:
+                process(item)
+                process(next(run.consumer, None))
+
+    def fail(_):
+        has_item.set()
+        pause(run, 1)
+        raise ZeroDivisionError
+
+    run = await Run.start(world, service)
+    await world.admin.queue.create("nothing")
+    shared, has_item = enumerate(run.consumer), threading.Event()
+    failing = asyncio.ensure_future(run.program.call(work, fail))
+    while not has_item.is_set():
+        await world.advance_time(0.1)
+    errors = await asyncio.gather(failing, run.program.call(work, run.process), return_exceptions=True)
+    assert [type(error) for error in errors if error] == [ZeroDivisionError] + [InvalidArgument] * (service == "stream")
+    assert sorted(run.seen + await run.unacknowledged()) == ITEMS
+
+
+@blocking
+async def test_a_retry_gets_the_item_after_another_thread_has_gone_idle(world, service):
+    if service == "stream":
+        pytest.skip("threads cannot share a stream's consumer")
+
+    def fail_late(_):
+        pause(run, 10)
+        raise ZeroDivisionError
+
+    run = await Run.start(world, service)
+    await world.admin.queue.create("nothing")
+    first = asyncio.ensure_future(
+        run.program.call(plain, run.consumer, lambda item: run.process(item) or pause(run, 1))
+    )
+    while not run.seen:
+        await world.advance_time(0.1)
+    with pytest.raises(ZeroDivisionError):
+        await run.program.call(plain, run.consumer, fail_late)
+    assert first.done()
+    await run.process_rest()
+    assert (sorted(run.seen), await run.unacknowledged()) == (ITEMS, [])
+
+
+@blocking
+@pytest.mark.parametrize("take", [next, lambda *arguments: next(*arguments)], ids=["next", "function"])
+async def test_calls_in_the_threads_of_pools_continue_each_other(world, service, take):
+    def work():
+        # The event loop takes turns with this thread, which waits exactly while a pool's thread does.
+        with ThreadPoolExecutor(1) as one, ThreadPoolExecutor(1) as other:
+            for pool in [one, other] * 4:
+                run.process(pool.submit(take, run.consumer, None).result())
+
+    run = await Run.start(world, service)
+    await run.program.call(work)
+    assert (run.seen, await run.unacknowledged()) == (ITEMS, [])
+
+
+@asynchronous
+async def test_anext_belongs_to_the_task_that_calls_it(world, service):
+    async def take():
+        return await asyncio.wait_for(anext(items), 10)
+
+    run = await Run.start(world, service)
+    items = aiter(run.consumer)
+    run.process(await anext(items), await take(), await anext(items), await take())
+    with pytest.raises(InvalidArgument, match="another thread or task"):
+        await asyncio.create_task(take())
+    assert (run.seen, sorted(await run.unacknowledged())) == (ITEMS[:4], ITEMS[3:])
 
 
 @blocking

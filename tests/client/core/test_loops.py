@@ -4,7 +4,7 @@ import sys
 from contextlib import suppress
 from types import SimpleNamespace
 
-from tenfold.client.core.loops import ProgramLoop
+from tenfold.client.core.loops import Ending, ProgramLoop
 from tests.client.contract.recipes import ITEMS, STATEMENTS, STOPPING_EARLY
 
 REPEATS = 100
@@ -14,10 +14,10 @@ REPEATS = 100
 class Consumer:
     def __init__(self):
         self.items = (SimpleNamespace(body=item) for item in ITEMS)
-        self.were_left = []
+        self.endings = []
 
     def __iter__(self):
-        return Loop(self, ProgramLoop(sys._getframe().f_back, None, None))
+        return Loop(self, ProgramLoop(sys._getframe().f_back))
 
     def __next__(self):
         return next(self.items)
@@ -31,11 +31,11 @@ class Loop:
         return self
 
     def __next__(self):
-        self.loop.note_blocking_request(sys._getframe().f_back)
+        self.loop.note_request(sys._getframe().f_back)
         return next(self.consumer)
 
     def __del__(self):
-        self.consumer.were_left.append(self.loop.was_left(sys._getframe().f_back))
+        self.consumer.endings.append(self.loop.ending_when_dropped(sys._getframe().f_back))
 
 
 def endings(recipe, process):
@@ -44,13 +44,13 @@ def endings(recipe, process):
         consumer = Consumer()
         with suppress(ZeroDivisionError):
             recipe(consumer, process)
-        results.add(tuple(consumer.were_left))
+        results.add(tuple(consumer.endings))
     return results
 
 
 def test_a_statement_whose_body_raises_was_left():
-    assert [recipe for recipe in STATEMENTS if endings(recipe, lambda _: 1 / 0) != {(True,)}] == []
+    assert [recipe for recipe in STATEMENTS if endings(recipe, lambda _: 1 / 0) != {(Ending.LEFT,)}] == []
 
 
-def test_a_wrapper_that_stops_early_was_not():
-    assert [recipe for recipe in STOPPING_EARLY if endings(recipe, lambda *_: None) != {(False,)}] == []
+def test_a_wrapper_that_stops_early_is_recognized():
+    assert [recipe for recipe in STOPPING_EARLY if endings(recipe, lambda *_: None) != {(Ending.STOPPED_EARLY,)}] == []
