@@ -1,8 +1,8 @@
 """Keeps a backlog of expired leases from delaying the locks that clients ask for.
 
 A *backlog* is what has expired by the *horizon* but is not removed yet (see state_machine/horizon.py). While there is
-one, a command first removes the expired claims of its locks, a pulse first serves the locks that have waiters, and
-queries leave expired holders out.
+one, a command first removes the expired claims of its locks, a pulse first serves the locks that have waiters and
+then removes the newly expired leases, and queries leave expired holders out and show their lock-delays.
 """
 
 from __future__ import annotations
@@ -30,13 +30,14 @@ def _first_expiry_ms(lock: Lock) -> int:
 def without_expired(lock: Lock, horizon_ms: int) -> Lock:
     """Return a lock as queries show it: as it will be once the backlog is removed.
 
-    Where that removal would grant the lock or start a lock-delay, it has to be committed first.
+    Where that removal would grant the lock, it has to be committed first.
     """
     if not horizon_ms or lock.waiters:
         return lock
-    holders = {key: claim for key, claim in lock.holders.items() if claim.has_live_lease(horizon_ms) or claim.delay_ms}
-    delay_until_ms = lock.delay_until_ms if lock.delay_until_ms > horizon_ms else 0
-    return replace(lock, holders=holders, delay_until_ms=delay_until_ms)
+    holders = {key: claim for key, claim in lock.holders.items() if claim.has_live_lease(horizon_ms)}
+    delays = (claim.lease.expires_ms + claim.delay_ms for key, claim in lock.holders.items() if key not in holders)
+    delay_until_ms = max(lock.delay_until_ms, max(delays, default=0))
+    return replace(lock, holders=holders, delay_until_ms=delay_until_ms if delay_until_ms > horizon_ms else 0)
 
 
 class ContendedLocks:

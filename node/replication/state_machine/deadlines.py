@@ -35,6 +35,7 @@ class Deadlines(Generic[K, V]):
         """Rebuild the heap from the current items."""
         self._heap = [(self._deadline_of(item), key) for key, item in self._items.items()]
         heapify(self._heap)
+        self._passed_over: list[tuple[int, K]] = []  # A second heap, with the entries that `due_after` has skipped.
 
     def push(self, key: K) -> None:
         """Register a new item, or one whose deadline has moved earlier. It must already be in `items`."""
@@ -44,11 +45,13 @@ class Deadlines(Generic[K, V]):
             heappush(self._heap, (self._deadline_of(self._items[key]), key))
 
     def earliest(self) -> tuple[int, K] | None:
-        """Return the exact earliest deadline and its item's key, or None if there are no items.
+        """Return the exact earliest deadline and its item's key, or None if there are no items."""
+        if not self._passed_over:
+            return self._top(self._heap)
+        return min(filter(None, (self._top(self._heap), self._top(self._passed_over))), default=None)
 
-        Outdated entries at the top of the heap are corrected or dropped on the way.
-        """
-        heap = self._heap
+    def _top(self, heap: list[tuple[int, K]]) -> tuple[int, K] | None:
+        """Return the first entry of a heap. Outdated entries are corrected or dropped on the way."""
         while heap:
             queued_ms, key = heap[0]
             item = self._items.get(key)
@@ -63,10 +66,20 @@ class Deadlines(Generic[K, V]):
 
     def due(self, now_ms: int) -> K | None:
         """Return the key of the earliest item if its deadline has been reached, or else None. The item stays."""
-        if not self._heap or self._heap[0][0] > now_ms:  # Even an outdated top entry is a lower bound.
+        # Even an outdated top entry is a lower bound.
+        if (not self._heap or self._heap[0][0] > now_ms) and not self._passed_over:
             return None
         earliest = self.earliest()
         if earliest is None:
             return None
         deadline_ms, key = earliest
         return key if deadline_ms <= now_ms else None
+
+    def due_after(self, after_ms: int, now_ms: int) -> K | None:
+        """Like `due`, but skip the items whose deadline is not later than `after_ms`.
+
+        Once an item was skipped, its deadline must not change, and `after_ms` must stay at or above it while it exists.
+        """
+        while (top := self._top(self._heap)) is not None and top[0] <= after_ms:
+            heappush(self._passed_over, heappop(self._heap))
+        return top[1] if top is not None and top[0] <= now_ms else None

@@ -8,7 +8,16 @@ from tenfold.cluster.errors import Code
 from tenfold.cluster.limits import DEFAULT
 from tenfold.node.engines.lock import queries
 from tenfold.node.replication.state_machine.horizon import HORIZON_KEY
-from tenfold.proto.gen.lock_pb2 import EXCLUSIVE, SEMAPHORE, SHARED, LockEvent, LockList, LockQuery, LockRelease
+from tenfold.proto.gen.lock_pb2 import (
+    EXCLUSIVE,
+    SEMAPHORE,
+    SHARED,
+    LockEndLease,
+    LockEvent,
+    LockList,
+    LockQuery,
+    LockRelease,
+)
 from tests.node.engines.lock.commands import acquire, acquire_request, release
 from tests.node.replication.state_machine.shard_world import ShardWorld
 
@@ -65,6 +74,41 @@ def test_the_lock_delay_still_applies():
     shard.time_ms += 500
     shard.pulse(keys_max=1, expires_all=True)
     assert acquire(shard, OTHER, "z", wait_ms=0).granted
+
+
+@pytest.mark.parametrize("removed_by", ["acquire", "pulse", "end_lease"])
+@pytest.mark.parametrize(("elapsed_ms", "left_ms"), [(200, 300), (20_000, 0)])
+def test_the_lock_delay_counts_from_the_expiry_whenever_the_holder_is_removed(removed_by, elapsed_ms, left_ms):
+    shard = shard_with_backlog(delay_ms=500)
+    shard.time_ms += elapsed_ms
+    shard.pulse(keys_max=0 if removed_by == "pulse" else 1, expires_all=True)
+    if removed_by == "end_lease":
+        assert not shard.locked(end_lease=LockEndLease(lease=HOLDER)).released
+    (lock,) = shard.applier.query("lock", LockQuery(get="z")).locks
+    assert (lock.holders_count, lock.delay_remaining_ms) == (0, left_ms)
+    result = acquire(shard, OTHER, "z", wait_ms=0)
+    assert (result.granted, result.delay_remaining_ms) == (not left_ms, left_ms)
+
+
+def test_the_pulse_of_an_earlier_release_starts_the_whole_lock_delay():
+    shard = shard_with_backlog(expires_all=False, delay_ms=500)
+    shard.time_ms += 20_000
+    shard.pulse()
+    assert acquire(shard, OTHER, "z", wait_ms=0).delay_remaining_ms == 500
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_watcher_learns_of_a_later_expiry_before_the_backlog_is_removed(restarts):
+    shard = shard_with_backlog()
+    acquire(shard, 500, "leader", ttl_ms=100)
+    shard.pulse(keys_max=1, expires_all=True)
+    if restarts:
+        shard.restart()
+    shard.time_ms += 100
+    shard.pulse(keys_max=1, expires_all=True)
+    events = [(event.kind, event.name) for event in shard.lock_events()]
+    assert events == [(LockEvent.LOST, "leader"), (LockEvent.CHANGED, "leader")]
+    assert shard.applier.pulse_due(shard.time_ms)
 
 
 def test_a_refused_command_has_still_removed_the_expired_holder():
