@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
 from functools import update_wrapper
+from inspect import unwrap
 from pathlib import Path
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
@@ -26,6 +27,19 @@ def _with_signature_of(
     `cluster` is not used at run time. Type checkers take the parameters from it.
     """
     return lambda init: update_wrapper(init, LocalCluster.__init__)
+
+
+def _warning_of_pending_reset(method: Callable[P, T]) -> Callable[P, T]:
+    """Add a warning to an interrupt of a blocking method, which does not wait until the cluster refuses writes."""
+
+    def call(*args: P.args, **kwargs: P.kwargs) -> T:
+        try:
+            return method(*args, **kwargs)
+        except KeyboardInterrupt as interrupt:
+            interrupt.add_note("the reset may have begun, and may delete what you write now; call `wait_ready` first")
+            raise
+
+    return update_wrapper(call, unwrap(method))
 
 
 class SyncLocalCluster(SyncWrapper[LocalCluster]):
@@ -130,9 +144,9 @@ class SyncLocalCluster(SyncWrapper[LocalCluster]):
     up = blocking(LocalCluster.up)
     down = blocking(LocalCluster.down)
     purge = blocking(LocalCluster.purge)
-    reset = blocking(LocalCluster.reset)
+    reset = _warning_of_pending_reset(blocking(LocalCluster.reset))
     snapshot = blocking(LocalCluster.snapshot)
-    restore = blocking(LocalCluster.restore)
+    restore = _warning_of_pending_reset(blocking(LocalCluster.restore))
     discard_snapshot = blocking(LocalCluster.discard_snapshot)
     kill = blocking(LocalCluster.kill)
     destroy = blocking(LocalCluster.destroy)

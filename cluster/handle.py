@@ -216,7 +216,8 @@ class ClusterHandle(PlacementOperations, ABC):
         """Delete the data of every service without a restart. Addresses, secret and connections stay.
 
         A majority of each shard must be running. Raises DeadlineExceeded after `timeout_s` seconds. A reset that has
-        begun is finished by the cluster itself, even if this call fails, and writes are refused while it is overdue.
+        begun is finished by the cluster itself, even if this call fails. The call then takes up to five seconds longer,
+        until the cluster refuses the writes that the reset would delete. Its error says if that is not certain.
         """
         await reset_cluster(self._admin, timeout_s)
 

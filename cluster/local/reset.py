@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Iterable
 from contextlib import suppress
 
@@ -20,7 +21,6 @@ ATTEMPT_S = 2.5
 """A leader replies within a second even if the reset is unfinished, so one that takes this long is probably paused."""
 RESET_OVERDUE_S = 2.0
 """After this long, the nodes refuse the writes that an unfinished reset would delete."""
-CANCELLED_WAIT_S = RESET_OVERDUE_S + 0.5
 
 
 async def reset_cluster(admin: AdminClient, timeout_s: float, snapshot: str = "") -> str:
@@ -28,23 +28,22 @@ async def reset_cluster(admin: AdminClient, timeout_s: float, snapshot: str = ""
 
     With the id of a `snapshot`, the reset restores that. The result says why it has not, and is otherwise empty.
 
-    If the call is cancelled once the reset may have begun, it waits until the reset has finished or is overdue, so that
-    no later write is deleted. The CancelledError has a note that says what state the cluster is in.
+    If the call fails or is cancelled once the reset may have begun, it first waits until the reset has finished or is
+    overdue, so that no later write is deleted. If it cannot confirm either, its message says so. A CancelledError has
+    that message as a note.
     """
     reset = _Reset(admin, snapshot)
     try:
-        await reset.run(timeout_s)
+        await reset.run_until_safe(timeout_s)
     except asyncio.CancelledError as cancellation:
-        if reset.reply.reset:
-            with suppress(TenfoldError):
-                await reset.run(CANCELLED_WAIT_S)
         cancellation.add_note(reset.describe())
         raise
     except TenfoldError as error:
         # A leader that knows of an outdated node names it in its own message. One that is outdated itself lacks the
         # Reset service, and the generic error for that needs an explanation.
         if error.code is Code.UNKNOWN_CAPABILITY and "older release" not in error.message:
-            raise TenfoldError(error.code, OLD_RELEASE_MESSAGE) from None
+            state = f"; {reset.describe()}" if reset.reply.reset else ""
+            raise TenfoldError(error.code, OLD_RELEASE_MESSAGE + state) from None
         if error.code is Code.DEADLINE_EXCEEDED:
             reason = "" if reset.reply.obstacle else "the metadata shard has no reachable leader; "
             message = f"the reset did not finish within {timeout_s:g} s: {reason}{reset.describe()}"
@@ -73,15 +72,44 @@ class _Reset:
         self.reply = ResetReply()
         self._admin = admin
         self._snapshot = snapshot
+        self._now = asyncio.get_running_loop().time
+        self._overdue_at = math.inf  # It is known once a leader has confirmed that the reset has begun.
+        self._is_overdue = False
 
-    async def run(self, timeout_s: float) -> None:
-        now = asyncio.get_running_loop().time
-        deadline = now() + timeout_s
+    async def run_until_safe(self, timeout_s: float) -> None:
+        """Run the reset, and wait for the refusal of writes before raising an error or a cancellation."""
+        try:
+            try:
+                await self._run_until(self._now() + timeout_s)
+            except TenfoldError:
+                await self._wait_until_overdue()
+                if not self.reply.finished:
+                    raise
+        except asyncio.CancelledError:
+            await self._wait_until_overdue()
+            raise
+
+    async def _wait_until_overdue(self) -> None:
+        """Wait until the reset has finished or is overdue, unless no leader confirms that it has begun."""
+        if self.reply.reset and not self.reply.finished and self._overdue_at == math.inf:
+            with suppress(TenfoldError):
+                await self._call(ATTEMPT_S)
+        if self._overdue_at < math.inf:
+            try:
+                await self._run_until(self._overdue_at)
+            except TenfoldError:
+                await asyncio.sleep(self._overdue_at - self._now())
+                self._is_overdue = True
+
+    async def _run_until(self, deadline: float) -> None:
         while not self.reply.finished:
-            request = ResetRequest(reset=self.reply.reset, snapshot=self._snapshot)
-            self.reply = await self._admin.call(
-                "Run", request, deadline - now(), service="Reset", attempt_timeout_s=ATTEMPT_S
-            )
+            await self._call(deadline - self._now())
+
+    async def _call(self, timeout_s: float) -> None:
+        request = ResetRequest(reset=self.reply.reset, snapshot=self._snapshot)
+        self.reply = await self._admin.call("Run", request, timeout_s, service="Reset", attempt_timeout_s=ATTEMPT_S)
+        if request.reset:
+            self._overdue_at = min(self._overdue_at, self._now() + RESET_OVERDUE_S)
 
     def describe(self) -> str:
         """Say what has become of the data according to the last reply, and what to do next."""
@@ -91,8 +119,11 @@ class _Reset:
         if not reply.reset:
             outcome = "nothing was deleted"
             return f"{reply.obstacle}; {outcome}; {ADVICE}, and reset again" if reply.obstacle else outcome
-        state = f"{reply.obstacle}; the reset is pending" if reply.obstacle else "the reset may have begun"
+        state = "the reset may have begun" if self._overdue_at == math.inf else "the reset is pending"
+        if reply.obstacle:
+            state = f"{reply.obstacle}; {state}"
+        writes = "refuses writes until then" if self._is_overdue else "may delete what you write until then"
         return (
-            f"{state} and cannot be cancelled: the cluster finishes it as soon as it can, and refuses writes until "
-            f"then; {ADVICE}, and see `tenfold status`"
+            f"{state} and cannot be cancelled: the cluster finishes it as soon as it can, and {writes}; {ADVICE}, and "
+            "see `tenfold status`"
         )

@@ -127,7 +127,13 @@ def local_sql(replica: Replica) -> Execute | None:
 
 
 async def commit_locally(
-    replica: Replica, service: str, command: Message, principal: str = "node", writes: Set[bytes] | None = None
+    replica: Replica,
+    service: str,
+    command: Message,
+    principal: str = "node",
+    writes: Set[bytes] | None = None,
+    *,
+    needed_by_reset: bool = False,
 ) -> bytes:
     """Commit a command in a shard that this node leads, and return its encoded result. Raises TenfoldError.
 
@@ -137,6 +143,7 @@ async def commit_locally(
     proposal = Proposal(Latch(), request, command, writes)
     # The leader executes a database command, and replicates its effects.
     proposal.runs_on_leader = service == "txn"
+    proposal.needed_by_reset = needed_by_reset
     replica.propose(proposal)
     try:
         await proposal.latch.wait(PROPOSAL_TIMEOUT_S)

@@ -23,3 +23,14 @@ def test_close_stops_the_thread_even_if_it_fails(monkeypatch):
         cluster.close()
     thread.join(30)
     assert not thread.is_alive()
+
+
+def test_an_interrupted_reset_warns_that_it_may_delete_later_writes(tmp_path, monkeypatch):
+    def interrupt(work):
+        work.close()
+        raise KeyboardInterrupt
+
+    cluster = SyncLocalCluster(dir=tmp_path)
+    monkeypatch.setattr(cluster, "_run", interrupt)
+    with pytest.raises(KeyboardInterrupt, match="may delete what you write"):
+        cluster.reset()

@@ -159,7 +159,7 @@ async def _wipe_state_machines(replica: Replica, term: int, request: WipeShardsR
 async def commit_as_leader(replica: Replica, term: int, service: str, command: Message) -> bytes:
     """Propose a command as the leader of `term`, and return its result. Raises TenfoldError."""
     _require_leadership(replica, term)
-    return await commit_locally(replica, service, command)
+    return await commit_locally(replica, service, command, needed_by_reset=True)
 
 
 def _require_leadership(replica: Replica, term: int) -> None:

@@ -3,7 +3,8 @@
 A reset that has begun cannot be undone, so the cluster finishes it as soon as it can, even days later. It is *overdue*
 once it has been unfinished for `RESET_OVERDUE_S`, or if it is unfinished when a node starts. Its caller may be gone by
 then, and users may take the cluster for usable. A shard therefore refuses writes until it has completed the reset's
-last pass, and Postgres's clients wait for the end of the reset.
+last pass, and Postgres's clients wait for the end of the reset. That includes what the node proposes itself, as it does
+for Kafka's clients, unless the proposal is marked as `needed_by_reset`.
 
 A reset that ends in time meets no barrier. It deletes the writes that race with it, instead of making their clients
 repeat them afterwards.
@@ -28,8 +29,6 @@ from tenfold.node.replication.tickets import Proposal
 from tenfold.proto.gen.reset_pb2 import WipeMark
 
 REFUSAL = "an unfinished reset would delete this write (see `tenfold status`)"
-LOCAL_PRINCIPAL = "node"
-"""The principal of `commit_locally`, with which the reset itself writes."""
 
 log = structlog.get_logger("reset")
 
@@ -107,13 +106,11 @@ class _ShardBarrier(ReplicaHook):
         self._is_wiping = is_wiping
 
     def prepare_for(self, proposal: Proposal) -> str:
-        request = proposal.request
-        if request.open_session or (request.principal == LOCAL_PRINCIPAL and not request.session):
+        if proposal.request.open_session:  # Sessions outlast a reset.
             return ""
         # Postgres must elect a primary, or it cannot be emptied.
         if proposal.writes and all(key.startswith(KEPT_KEY_PREFIXES) for key in proposal.writes):
             return ""
-        # Only the cache proposes without a principal. A pass waits for the opening of a database, which may write.
-        if not request.principal and not request.session and self._is_wiping(self._replica.shard):
+        if proposal.needed_by_reset and self._is_wiping(self._replica.shard):
             return ""
         return "" if has_completed(self._last_pass, self._replica.state.view(RESET_SERVICE)) else REFUSAL

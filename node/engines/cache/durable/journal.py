@@ -86,6 +86,7 @@ class Journal:
         self._replica = replica
         self._term = term
         self._names = names
+        self._is_recovering = False
         self.view = replica.state.view(SERVICE_NAME)
         """Reads the records that this replica has applied."""
         self._garbage_cursors: dict[bytes, bytes] = {}
@@ -103,14 +104,18 @@ class Journal:
         Returns the index of an entry that this leader has committed. No other leader gets that index, so ids that are
         derived from it are unique.
         """
-        index = await self._append({})  # Once this empty entry is applied, so are all earlier ones.
-        if self.view.get(self._names.commit_mark) is not None:
-            await self._redo()
-        else:
-            while (staged := self._first_staged()) is not None:
-                name, _ = staged
-                await self._append({name: None})
-        return index
+        self._is_recovering = True
+        try:
+            index = await self._append({})  # Once this empty entry is applied, so are all earlier ones.
+            if self.view.get(self._names.commit_mark) is not None:
+                await self._redo()
+            else:
+                while (staged := self._first_staged()) is not None:
+                    name, _ = staged
+                    await self._append({name: None})
+            return index
+        finally:
+            self._is_recovering = False
 
     async def commit(self, unreferenced: Writes, atomic: Writes) -> None:
         """Commit the writes `atomic` so that either all or none of them take effect, even across a crash.
@@ -187,6 +192,7 @@ class Journal:
             # The latch opens when the proposal has an outcome. The empty set declares that it writes no key that could
             # conflict with another proposal.
             proposal = Proposal(Latch(), request, command, frozenset())
+            proposal.needed_by_reset = self._is_recovering  # A reset waits for a database that is being opened.
             self._replica.propose(proposal)
             await proposal.latch.future
             if proposal.outcome is not None and proposal.outcome.code == Code.OK:

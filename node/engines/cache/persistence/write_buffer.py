@@ -255,6 +255,7 @@ class WriteBuffer:
         if not self._shard.is_current:
             proposal.fail(Code.NOT_LEADER)
             return
+        proposal.needed_by_reset = self.is_write_back  # A reset drains the buffer, which retries until it succeeds.
         self.is_proposing = True
         try:
             self._replica.propose(proposal)

@@ -1,11 +1,14 @@
 """A reset that stalls, or whose caller has gone, deletes no write that was acknowledged afterwards."""
 
 import asyncio
+from contextlib import asynccontextmanager
+from datetime import timedelta
 from types import SimpleNamespace
 
 import pytest
+from kio.schema.errors import ErrorCode
 
-from tenfold import DeadlineExceeded
+from tenfold import DeadlineExceeded, TenfoldError
 from tenfold.client.cli.cluster.status_view import pending_reset_document, pending_reset_text
 from tenfold.cluster.errors import Code
 from tenfold.cluster.local.admin import AdminClient
@@ -18,6 +21,7 @@ from tenfold.node.engines.reset.hook import ResetHook, WipeBlocked
 from tenfold.node.engines.reset.snapshots import Snapshots
 from tests.client.contract.world import ContractWorld
 from tests.node.cluster_world import ClusterWorld
+from tests.node.protocols.kafka.kafka_world import ApiKey, Kafka, batch
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.long]
 
@@ -28,6 +32,18 @@ class Blocker(ResetHook):
     async def wipe_own_data(self, reset):
         if self.is_blocking:
             raise WipeBlocked("blocked by the test")
+
+
+class Gate(ResetHook):
+    """Holds up the first pass before it has deleted anything."""
+
+    def __init__(self):
+        self.opened = asyncio.Event()
+
+    @asynccontextmanager
+    async def wiping_shard(self, replica):
+        await self.opened.wait()
+        yield
 
 
 class ResetWorld(ClusterWorld):
@@ -133,6 +149,100 @@ async def test_a_stalled_reset_is_reported_and_refuses_writes_until_it_has_finis
     assert [(await world.get(key)).value for key in (b"old", *keys)] == [b"", *[b"new"] * len(keys)]
     assert pending_reset_document(world.map(), []) is None
     assert not any(replica.hooks for node in world.nodes.values() for replica in node.shards.replicas.values())
+
+
+async def test_kafkas_clients_get_errors_that_they_retry(world):
+    async with world.client() as client:
+        await client.stream.create("in")
+        brokers = [Kafka(world, client, node) for node in world.nodes.values()]
+
+        async def write():
+            """Return the errors of all brokers for each kind of request. One of them is in charge."""
+            init = {"transactional_id": "t", "transaction_timeout": timedelta(minutes=1)}
+            return [
+                [await kafka.produce("in", batch(1)) for kafka in brokers],
+                [await kafka.commit(1) for kafka in brokers],
+                [await kafka.error(ApiKey.INIT_PRODUCER_ID, **init) for kafka in brokers],
+            ]
+
+        assert all(0 in errors for errors in await write())
+        gate = Gate()
+        world.blocker.wiping_shard = gate.wiping_shard
+        reset = world.start_reset()
+        await world.advance_time(RESET_OVERDUE_S + 0.5)
+        for errors in await write():
+            assert all(error and ErrorCode(error).retriable for error in errors), errors
+        gate.opened.set()
+        await reset
+        for kafka in brokers:
+            kafka.coordinator.close()
+
+
+@pytest.mark.parametrize("timeout_s", [0.5, 1, 1.5])
+async def test_a_call_that_times_out_returns_only_once_writes_are_refused(world, timeout_s):
+    world.blocker.is_blocking = True
+    with pytest.raises(DeadlineExceeded, match=r"the reset is pending.*refuses writes"):
+        await world.start_reset(timeout_s)
+    key, node = world.key_away_from_the_metadata_shard()
+    assert (await world.put(key, b"new", node=world.nodes[node])).code == Code.OVERLOADED
+
+
+async def test_a_call_that_cannot_wait_for_the_refusal_does_not_promise_it(world):
+    reset = await stall_a_reset(world)
+    reset.cancel()
+    await world.advance_time(0.1)
+    assert "may delete what you write" in await interrupt(reset)
+
+    reset = world.start_reset(timeout_s=0.5)
+    await world.advance_time(0.2)
+    await world.crash(*world.names)
+    with pytest.raises(DeadlineExceeded, match=r"may have begun.*may delete what you write"):
+        await reset
+
+
+@asynccontextmanager
+async def stalled_pass(world):
+    """Keep the first pass of an overdue reset from reaching the cache within the block, and then await the reset."""
+    await world.start_engines()
+    gate = Gate()
+    hooks = world.reset_hooks["n1"]
+    hooks["test"] = gate
+    hooks["redis"] = hooks.pop("redis")  # The hooks run in this order.
+    reset = asyncio.create_task(world.reset())
+    await world.advance_time(RESET_OVERDUE_S + 0.5)
+    yield
+    gate.opened.set()
+    await reset
+
+
+@pytest.mark.parametrize("is_open", [True, False])
+async def test_a_write_to_the_durable_cache_waits_for_a_stalled_pass(tmp_path, is_open):
+    async with ContractWorld(tmp_path, program_class=None) as world:
+        cache = world.admin.cache
+        if is_open:
+            await cache.put("old", "value", ttl=3600)
+        async with stalled_pass(world):
+            write = asyncio.create_task(cache.put("new", "value", ttl=3600))
+            await world.advance_time(1)
+            assert not write.done()
+        await write
+        assert (await cache.get("old"), await cache.get("new")) == (None, b"value")
+
+
+async def test_write_through_acknowledges_nothing_during_a_stalled_pass(tmp_path):
+    async with ContractWorld(tmp_path, program_class=None) as world:
+        await world.admin.cache.configure(0, write="through", store="rows/")
+        async with stalled_pass(world):
+            with pytest.raises(TenfoldError):
+                await world.admin.cache.put("new", "value", ttl=3600, deadline_s=1)
+
+
+async def test_an_overdue_reset_can_drain_a_write_back_cache(tmp_path):
+    async with ContractWorld(tmp_path, program_class=None) as world:
+        await world.admin.cache.configure(0, write="back", store="rows/")
+        async with stalled_pass(world):
+            await world.admin.cache.put("new", "value", ttl=3600)
+        assert not await world.admin.kv.count(prefix="rows/")
 
 
 async def test_a_write_to_the_durable_cache_waits_for_a_stalled_reset(tmp_path):
