@@ -39,9 +39,9 @@ ADAPTERS = (
     "client/cache/",
     "client/cli/",
     "client/ui/",
-    "client/core/loops.py",  # It only asks which thread is calling.
     "client/core/sync_wrapper.py",
     "client/core/user_threads.py",
+    "client/core/workers.py",  # It only asks which thread is calling.
     "chaos/selftest/workloads/user/waits.py",  # It only inspects users' task groups.
     "node/faults/channels.py",
     "node/faults/service.py",
