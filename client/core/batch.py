@@ -32,6 +32,7 @@ from collections import deque
 from dataclasses import dataclass, field
 
 from tenfold.client.core.breaker import Breaker
+from tenfold.client.core.outage import Outage
 from tenfold.client.core.renewals import Renewals
 from tenfold.client.core.request import Outcome, Request, RequestKind
 from tenfold.client.core.router import Router
@@ -186,6 +187,11 @@ class Batcher:
             self._pending_bytes -= request.size
             if not request.future.done():
                 request.future.set_result(outcome)
+
+    def outages(self) -> dict[int, Outage]:
+        """Return, by shard, what is known of the replicas of each shard whose requests wait after a failed attempt."""
+        outages = (queue.outage() for queue in self._queues.values() if queue.has_unsent or queue.in_flight)
+        return {outage.shard: outage for outage in outages if outage is not None}
 
     def expire_leader_requests(self) -> None:
         """Fail the pending requests that need a leader, as if their deadlines had passed. None is sent again."""

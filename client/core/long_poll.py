@@ -48,7 +48,7 @@ async def query_unbatched(
     a definite error that names the likely cause.
     """
     clock = context.clock
-    started_at = clock.monotonic()
+    history = FailureHistory(clock.monotonic(), context.router.observations.latest_number + 1)
     retries = context.retries(deadline)
     while True:
         remaining_s = max(TIMER_RESOLUTION_S, deadline - clock.monotonic())
@@ -61,9 +61,8 @@ async def query_unbatched(
         if not should_retry(result, deadline - now):
             raise result
         if not await retries.pause():
-            raise deadline_error(
-                in_doubt=False, last_error=result, shard=shard, history=FailureHistory(started_at), now=now
-            )
+            outage = context.router.outage(shard, history.first_observation)
+            raise deadline_error(False, result, shard, history, now, outage)
 
 
 async def query_once(
@@ -106,6 +105,7 @@ async def query_once(
             return sub_reply
         error = error_from_reply(sub_reply.code, sub_reply.message)
         leader_hint = sub_reply.leader
+        router.observations.note_refusal(node, sub_reply.lost_peers)
     except (ChannelBroken, TimeoutError, TenfoldError) as failure:
         error, _ = router.note_call_failure(node, failure)
     if error.retriable and router.note_error(error.code, node):  # True if a retry should go to another node.

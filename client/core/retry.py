@@ -16,9 +16,11 @@ from __future__ import annotations
 import asyncio
 import math
 
+from tenfold.client.core.outage import CONNECTION_REFUSED, Outage
 from tenfold.client.core.tasks import ClientClock, Tasks
 from tenfold.cluster.errors import UNHEALTHY, Code, TenfoldError
 from tenfold.cluster.limits import Limits
+from tenfold.cluster.local.lost_shards import name_shards
 from tenfold.cluster.ports import ChannelBroken, Random
 
 ATTEMPT_TIMEOUT_CODES = (Code.DEADLINE_PASSED, Code.DEADLINE_EXCEEDED)
@@ -164,9 +166,10 @@ def final_error(error: TenfoldError, in_doubt: bool) -> TenfoldError:
 class FailureHistory:
     """A summary of one shard's consecutive failed attempts, used to explain a missed deadline."""
 
-    __slots__ = ("leaderless", "reached", "since", "trouble")
+    __slots__ = ("first_observation", "leaderless", "reached", "since", "trouble")
 
-    def __init__(self, now: float) -> None:
+    def __init__(self, now: float, first_observation: int = 0) -> None:
+        self.first_observation = first_observation  # the number of the first one that concerns them (outage.py)
         self.since = now  # when the failures began, on the client's monotonic clock
         self.leaderless = False  # whether a replica replied that it knows of no leader
         self.reached = False  # whether any attempt was sent
@@ -188,23 +191,30 @@ def deadline_error(
     shard: int = 0,
     history: FailureHistory | None = None,
     now: float = 0.0,
+    outage: Outage | None = None,
 ) -> TenfoldError:
     """Return the error of an operation whose deadline has passed.
 
     The error is definite unless the operation is `in_doubt`, which means that it may have been applied. `last_error`
-    comes from its last attempt, or from the attempt to open the session that it was waiting for. The message names
-    `shard` only if it is a data shard. It leaves out 0, which is both the metadata shard and the default. `now` is
-    needed only with `history`, to say how long the shard has been failing.
+    comes from its last attempt, or from the attempt to open the session that it was waiting for. `shard` 0 is both the
+    metadata shard and the default, so the message names it only with an `outage`. `now` is needed only with `history`,
+    to say how long the shard has been failing.
     """
     cause = _diagnose_timeout(last_error, history, now)
-    message = f"shard {shard}: {cause.message}" if shard else cause.message
-    if history is not None and history.trouble not in message:
-        message += f"; {history.trouble}"
+    clauses = [f"{name_shards([shard])}: {cause.message}" if shard or outage else cause.message]
+    details = dict(cause.details)
+    if outage is not None:
+        clauses.append(outage.describe())
+        details |= {"shard": shard, "replicas": {trouble.node: trouble.condition.value for trouble in outage.troubles}}
+    if history is not None and history.trouble not in cause.message:
+        clauses.append(history.trouble)
+    if cause.code in (Code.NOT_LEADER, Code.UNREACHABLE):
+        clauses.append("see `tenfold status`")
     if in_doubt:
-        return TenfoldError(Code.DEADLINE_EXCEEDED, f"{message}; the request may or may not have been applied")
-    if cause.code is Code.DEADLINE_PASSED:
-        message += "; nothing was applied"
-    return TenfoldError(cause.code, message, **cause.details)
+        clauses.append("the request may or may not have been applied")
+    elif cause.code is Code.DEADLINE_PASSED:
+        clauses.append("nothing was applied")
+    return TenfoldError(Code.DEADLINE_EXCEEDED if in_doubt else cause.code, "; ".join(filter(None, clauses)), **details)
 
 
 def _diagnose_timeout(last_error: TenfoldError | None, history: FailureHistory | None, now: float) -> TenfoldError:
@@ -220,13 +230,10 @@ def _diagnose_timeout(last_error: TenfoldError | None, history: FailureHistory |
     a_replica_knew_no_leader = history is not None and history.leaderless
     could_mean_no_leader = code is Code.UNREACHABLE or code in LEADERLESS_CODES
     if code is Code.NOT_LEADER or (a_replica_knew_no_leader and could_mean_no_leader):
-        advice = "run `tenfold status` to check that a majority of its replicas is up"
-        return TenfoldError(Code.NOT_LEADER, f"no leader found{duration}; {advice}")
+        return TenfoldError(Code.NOT_LEADER, f"no leader found{duration}")
     an_attempt_was_sent = history is not None and history.reached
     if code is Code.UNREACHABLE and not an_attempt_was_sent:
-        advice = "run `tenfold status` to check that the cluster is up"
-        message = f"none of its replicas could be reached{duration} ({last_error.message}); {advice}"
-        return TenfoldError(Code.UNREACHABLE, message)
+        return TenfoldError(Code.UNREACHABLE, f"none of its replicas could be reached{duration} ({last_error.message})")
     was_refused = last_error.definite and code not in (Code.DEADLINE_PASSED, Code.UNREACHABLE)  # such as OVERLOADED
     if was_refused:
         return TenfoldError(code, f"{last_error.message}; retried until the deadline", **last_error.details)
@@ -236,8 +243,8 @@ def _diagnose_timeout(last_error: TenfoldError | None, history: FailureHistory |
 
 def _shorten_grpc_message(message: str) -> str:
     """Replace gRPC's long description of a failed connection with a few words."""
-    if "connection refused" in message.lower():
-        return "connection refused"
+    if CONNECTION_REFUSED in message.lower():
+        return CONNECTION_REFUSED
     if message.startswith("failed to connect") and ("timed out" in message or "Timeout" in message):
         return "no answer"
     if message.startswith("failed to connect") and "Socket closed" in message:

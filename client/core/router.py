@@ -22,6 +22,7 @@ from functools import partial
 from typing import NoReturn, cast
 
 from tenfold.client.core.distance import ZONE_VARIABLE, DistantChannel, zone_in_environment
+from tenfold.client.core.outage import Observations, Outage
 from tenfold.client.core.relays import RelayedChannel, Relays
 from tenfold.client.core.retry import TRY_ANOTHER_NODE_CODES, classify_failure
 from tenfold.client.core.shard_map import MapFollower, Placement
@@ -84,6 +85,7 @@ class Router:
         choose = partial(self._choose_cluster, dial, addresses)
         self._map = MapFollower(addresses, choose, self._channel_to, self._on_new_map, tasks, clock, random, limits)
         self.relays = Relays(lambda: self.placement.addresses, self._direct_channel, self._stop_avoiding, tasks)
+        self.observations = Observations()
         self.placement = cast("Placement", _NotConnected())
         self.leaders = cast("list[str]", _NotConnected())
         """The presumed leader of each shard."""
@@ -311,7 +313,12 @@ class Router:
             is_hanging = isinstance(failure, TimeoutError) and node not in self.relays.in_use
             self._mark_avoided(node, AVOID_HANGING_S if is_hanging else AVOID_BROKEN_S)
             self.relays.suspect(node)
+            self.observations.note_no_answer(node, error)
         return error, maybe_applied
+
+    def outage(self, shard: int, first_observation: int) -> Outage:
+        """Return what the observations from the number `first_observation` on say about the replicas of `shard`."""
+        return self.observations.explain(shard, self.placement.candidates[shard], first_observation)
 
     def avoid(self, node: str, seconds: float) -> None:
         """Prefer other nodes to `node` for `seconds`, and choose another presumed leader for every shard that it led.

@@ -28,6 +28,7 @@ from collections.abc import Callable, Sequence
 
 from tenfold.client.core.breaker import Breaker
 from tenfold.client.core.fence_errors import explain_fence_error
+from tenfold.client.core.outage import Outage
 from tenfold.client.core.request import Outcome, Request, RequestKind
 from tenfold.client.core.retry import FailureHistory, deadline_error, error_from_reply, final_error, should_retry
 from tenfold.client.core.router import Router
@@ -192,6 +193,10 @@ class ShardQueue:
         """The node to which the next call goes."""
         return self.stale_node or self._router.leaders[self.shard]
 
+    def outage(self) -> Outage | None:
+        """Return what is known of the shard's replicas, or None unless requests wait after a failed attempt."""
+        return None if self._history is None else self._router.outage(self.shard, self._history.first_observation)
+
     def begin_call(self, groups: list[RequestGroup]) -> None:
         """Mark the sub-requests of a new call as in flight."""
         for group in groups:
@@ -204,6 +209,7 @@ class ShardQueue:
     def handle_reply(self, group: RequestGroup, reply: node_pb2.SubReply, node: str) -> bool:
         """Process the reply to one sub-request. Return True if the queue may continue without a backoff."""
         if reply.code:
+            self._router.observations.note_refusal(node, reply.lost_peers)
             error = error_from_reply(reply.code, reply.message)
             maybe_applied = not error.definite
             from_log = reply.index > 0  # The reply names the log entry that produced it.
@@ -250,7 +256,7 @@ class ShardQueue:
         group.error = error
         self.breaker.note_failure(error.code, leader_hint)
         if self._history is None:
-            self._history = FailureHistory(self._clock.monotonic())
+            self._history = FailureHistory(self._clock.monotonic(), self._router.observations.latest_number)
         self._history.add(error, leader_hint)
         if error.code is Code.SESSION_EXPIRED and group.session is not None:
             self._session_expired(group, error)
@@ -361,7 +367,7 @@ class ShardQueue:
             self._finish(request, self._deadline_error(group.error or request.error, in_doubt=in_doubt))
 
     def _deadline_error(self, last_error: TenfoldError | None, *, in_doubt: bool) -> TenfoldError:
-        return deadline_error(in_doubt, last_error, self.shard, self._history, self._clock.monotonic())
+        return deadline_error(in_doubt, last_error, self.shard, self._history, self._clock.monotonic(), self.outage())
 
     def _drop_finished(self) -> None:
         """Remove finished requests, and groups for which no caller is waiting."""

@@ -25,6 +25,7 @@ from tenfold.client.core.shard_stream import follow_changes
 from tenfold.client.core.sync_wrapper import BlockingIterator, Loop, SyncWrapper, blocking
 from tenfold.client.core.tasks import cancel_and_wait
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.local.lost_shards import name_shards
 from tenfold.proto.gen import kv_pb2
 
 
@@ -149,6 +150,7 @@ class Watch:
         self._context.tasks.require_loop()
         if self._started:
             return
+        first_observation = self._context.router.observations.latest_number + 1
         self._started = {shard: self._context.future() for shard in self._positions}
         self._streams = [
             self._context.tasks(self._follow(shard), f"watch of shard {shard}") for shard in self._positions
@@ -163,17 +165,17 @@ class Watch:
             # The timeout cancelled the futures that were still pending.
             unconfirmed = sorted(shard for shard, started in self._started.items() if started.cancelled())
             await self.stop()
-            raise self._unconfirmed_error(unconfirmed) from None
+            raise self._unconfirmed_error(unconfirmed, first_observation) from None
         except BaseException:
             await self.stop()
             raise
 
-    def _unconfirmed_error(self, shards: list[int]) -> TenfoldError:
+    def _unconfirmed_error(self, shards: list[int], first_observation: int) -> TenfoldError:
         """Build the error for shards that did not confirm the watch before the deadline."""
-        noun = "shards" if len(shards) > 1 else "shard"
-        problem = f"{noun} {', '.join(map(str, shards))}: no leader confirmed the watch"
-        advice = "run `tenfold status` to check that a majority of the replicas is up"
-        return TenfoldError(Code.NOT_LEADER, f"{problem} within {self._deadline_s:g} s; {advice}")
+        outages = (self._context.router.outage(shard, first_observation) for shard in shards)
+        troubles = sorted({trouble.text for outage in outages for trouble in outage.troubles})
+        problem = f"{name_shards(shards)}: no leader confirmed the watch within {self._deadline_s:g} s"
+        return TenfoldError(Code.NOT_LEADER, "; ".join([problem, *troubles, "see `tenfold status`"]))
 
     async def stop(self) -> None:
         """Stop the watch, if it is running. Starting it again resumes after the last event returned.

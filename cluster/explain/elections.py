@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from tenfold.cluster.explain.steps import join_names
+from tenfold.cluster.formats.counts import join_names
 from tenfold.proto.gen.explain_pb2 import Ballot, Campaign, ElectionRecords, Leadership
 
 ELECTIONS_SHOWN = 12

@@ -13,7 +13,8 @@ from xxhash import xxh3_64_intdigest
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.explain.recording import GAPS_BY_STATE, Gap, Recording, record
 from tenfold.cluster.explain.shard import require_shard_map
-from tenfold.cluster.explain.steps import Step, Timeline, join_names
+from tenfold.cluster.explain.steps import Step, Timeline
+from tenfold.cluster.formats.counts import join_names
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.node_address import NodeAddress

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 import msgspec
 
 from tenfold.cluster.explain.recording import Gap
+from tenfold.cluster.formats.counts import join_names
 from tenfold.proto.gen.explain_pb2 import Observation, TimedCall
 
 
@@ -38,10 +39,6 @@ def _first(
 
 def _ms(start_s: float, end_s: float) -> float:
     return round((end_s - start_s) * 1000, 3)
-
-
-def join_names(nodes: Sequence[str]) -> str:
-    return " and ".join([", ".join(nodes[:-1]), nodes[-1]]) if len(nodes) > 1 else "".join(nodes)
 
 
 class Timeline:

@@ -87,6 +87,7 @@ class HealthMonitor:
         limits: Limits,
     ) -> None:
         self.report = HealthReport()
+        self._unheard_for_s: dict[str, float] = {}  # by peer, without this node's pauses
         """What the heartbeats say. It is replaced, never changed."""
         self.is_stalled = False
         self.has_withdrawn = False
@@ -259,7 +260,13 @@ class HealthMonitor:
             has_no_files=not self._count_files(),
             lagging=self._lagging.current,
         )
+        self._unheard_for_s = {peer: self._unheard_for_s.get(peer, 0.0) + running_s for peer in self.report.unheard}
         self._update_backoffs(reports, now)
+
+    def lost_peers(self) -> list[str]:
+        """Return the peers that have been unheard for longer than it takes to connect after a start or a pause."""
+        lost_after_s = self._peers.liveness.thresholds.suspect_s
+        return [peer for peer, unheard_s in self._unheard_for_s.items() if unheard_s >= lost_after_s]
 
     def _check_commits(self, reports: dict[str, HealthReport], running_s: float, now: float) -> None:
         """Give up each leadership that is stuck."""

@@ -83,7 +83,8 @@ class NodeService:
 
     `outdated_nodes` maps a service to a node whose release lacks it. `stop` begins the node's graceful stop.
     `native_hook` counts calls in the metrics and applies injected faults to them. `guard` enforces the rights of
-    callers that are not administrators. `trouble` says why the node is unhealthy, if it is.
+    callers that are not administrators. `trouble` says why the node is unhealthy, if it is, and `lost_peers` with
+    which nodes it has no contact.
     `relay` forwards the requests that are meant for another node, and `cache` takes those for the cache.
     """
 
@@ -100,6 +101,7 @@ class NodeService:
         outdated_nodes: Mapping[str, str],
         admin: AdminService,
         trouble: Callable[[], str],
+        lost_peers: Callable[[], list[str]],
         status: StatusSource,
         stop: Callable[[], None],
         native_hook: NativeHook,
@@ -118,6 +120,7 @@ class NodeService:
         self._outdated_nodes = outdated_nodes
         self._admin = admin
         self._trouble = trouble
+        self._lost_peers = lost_peers
         self._status = status
         self._stop = stop
         self._native_hook = native_hook
@@ -374,6 +377,8 @@ class NodeService:
         if outcome.code in (Code.NOT_LEADER, Code.UNKNOWN_OUTCOME, Code.SHUTTING_DOWN):
             reply.leader = self._leader_hint(sub.shard)
         reply.message = self._explain(outcome.code, outcome.message)
+        if outcome.code in NO_PROGRESS_CODES:
+            reply.lost_peers.extend(self._lost_peers())
         return reply
 
     def _explain(self, code: int, message: str) -> str:
@@ -431,6 +436,7 @@ class NodeService:
             message=self._explain(error.code, error.message),
             floor=int(str(error.details.get("floor", 0))),
             leader=self._leader_hint(shard),
+            lost_peers=self._lost_peers() if error.code in NO_PROGRESS_CODES else (),
         )
 
     def _admit_watch(self, request: node_pb2.WatchRequest) -> None:

@@ -162,6 +162,7 @@ class SubReply(_message.Message):
     LEADER_FIELD_NUMBER: _builtins.int
     STALE_MS_FIELD_NUMBER: _builtins.int
     SESSION_FIELD_NUMBER: _builtins.int
+    LOST_PEERS_FIELD_NUMBER: _builtins.int
     code: _builtins.int
     """cluster/errors.py"""
     message: _builtins.str
@@ -175,6 +176,10 @@ class SubReply(_message.Message):
     """STALE: the maximum age of the answer"""
     session: _builtins.int
     """OPEN_SESSION"""
+    @_builtins.property
+    def lost_peers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """with NotLeader or a timeout: as in StatusReply"""
+
     def __init__(
         self,
         *,
@@ -185,10 +190,11 @@ class SubReply(_message.Message):
         leader: _builtins.str = ...,
         stale_ms: _builtins.int = ...,
         session: _builtins.int = ...,
+        lost_peers: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["body", b"body", "code", b"code", "index", b"index", "leader", b"leader", "message", b"message", "session", b"session", "stale_ms", b"stale_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["body", b"body", "code", b"code", "index", b"index", "leader", b"leader", "lost_peers", b"lost_peers", "message", b"message", "session", b"session", "stale_ms", b"stale_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -281,6 +287,7 @@ class WatchReply(_message.Message):
     FLOOR_FIELD_NUMBER: _builtins.int
     LEADER_FIELD_NUMBER: _builtins.int
     EVENTS_FIELD_NUMBER: _builtins.int
+    LOST_PEERS_FIELD_NUMBER: _builtins.int
     code: _builtins.int
     message: _builtins.str
     index: _builtins.int
@@ -292,6 +299,10 @@ class WatchReply(_message.Message):
     def events(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """the service's event messages, such as KvEvent"""
 
+    @_builtins.property
+    def lost_peers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """with NotLeader or a timeout: as in StatusReply"""
+
     def __init__(
         self,
         *,
@@ -301,10 +312,11 @@ class WatchReply(_message.Message):
         floor: _builtins.int = ...,
         leader: _builtins.str = ...,
         events: _abc.Iterable[_builtins.bytes] | None = ...,
+        lost_peers: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "events", b"events", "floor", b"floor", "index", b"index", "leader", b"leader", "message", b"message"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "events", b"events", "floor", b"floor", "index", b"index", "leader", b"leader", "lost_peers", b"lost_peers", "message", b"message"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -543,6 +555,7 @@ class StatusReply(_message.Message):
     POSTGRES_TROUBLE_FIELD_NUMBER: _builtins.int
     TROUBLE_FIELD_NUMBER: _builtins.int
     CLOCK_TROUBLE_FIELD_NUMBER: _builtins.int
+    LOST_PEERS_FIELD_NUMBER: _builtins.int
     LAST_STALL_FIELD_NUMBER: _builtins.int
     DEGRADED_OBJECTS_FIELD_NUMBER: _builtins.int
     RESET_OBSTACLE_FIELD_NUMBER: _builtins.int
@@ -581,6 +594,10 @@ class StatusReply(_message.Message):
         """protocols in use that have yet to start or catch up; the node is not ready until then"""
 
     @_builtins.property
+    def lost_peers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The peers with which it has had no contact for a while. Releases up to 0.10.0 do not say."""
+
+    @_builtins.property
     def last_stall(self) -> Global___LoopStall: ...
     @_builtins.property
     def degraded_objects(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
@@ -615,6 +632,7 @@ class StatusReply(_message.Message):
         postgres_trouble: _builtins.str = ...,
         trouble: _builtins.str = ...,
         clock_trouble: _builtins.str = ...,
+        lost_peers: _abc.Iterable[_builtins.str] | None = ...,
         last_stall: Global___LoopStall | None = ...,
         degraded_objects: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         reset_obstacle: _builtins.str = ...,
@@ -623,7 +641,7 @@ class StatusReply(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["last_stall", b"last_stall"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "backlogs", b"backlogs", "behind", b"behind", "clock_trouble", b"clock_trouble", "counters", b"counters", "cpu_seconds", b"cpu_seconds", "degraded_objects", b"degraded_objects", "discarded", b"discarded", "epoch", b"epoch", "files", b"files", "incarnation", b"incarnation", "last_stall", b"last_stall", "log_bytes", b"log_bytes", "lost", b"lost", "missing_files", b"missing_files", "node", b"node", "peers_up", b"peers_up", "pid", b"pid", "postgres_trouble", b"postgres_trouble", "replicas", b"replicas", "reset_obstacle", b"reset_obstacle", "resident_bytes", b"resident_bytes", "trouble", b"trouble"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "backlogs", b"backlogs", "behind", b"behind", "clock_trouble", b"clock_trouble", "counters", b"counters", "cpu_seconds", b"cpu_seconds", "degraded_objects", b"degraded_objects", "discarded", b"discarded", "epoch", b"epoch", "files", b"files", "incarnation", b"incarnation", "last_stall", b"last_stall", "log_bytes", b"log_bytes", "lost", b"lost", "lost_peers", b"lost_peers", "missing_files", b"missing_files", "node", b"node", "peers_up", b"peers_up", "pid", b"pid", "postgres_trouble", b"postgres_trouble", "replicas", b"replicas", "reset_obstacle", b"reset_obstacle", "resident_bytes", b"resident_bytes", "trouble", b"trouble"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -66,7 +66,7 @@ async def test_no_leader_within_the_deadline_is_a_definite_failure(cluster, clie
     await client.kv.put("k", b"v")
     cluster.refuse = lambda node, sub: node_pb2.SubReply(code=Code.NOT_LEADER)
     for value in (b"w", b"w again"):  # The second error must report only its own duration.
-        message = r"^shard 1: no leader found for (0\.9|1\.0) s; run `tenfold status` to check that a majority"
+        message = r"^shard 1: no leader found for (0\.9|1\.0) s; see `tenfold status`$"
         with refused(Code.NOT_LEADER, message):
             await client.kv.put("k", value, deadline_s=1.0)
     assert {node for node, _ in cluster.calls} == {"n1", "n2", "n3"}
@@ -97,7 +97,7 @@ async def test_without_a_majority_every_operation_reports_that_there_is_no_leade
         errors += await asyncio.gather(kv.put("k", b"x"), return_exceptions=True)
         for error in errors:
             assert isinstance(error, TenfoldError)
-            assert "no leader found for " in error.message and "that a majority" in error.message
+            assert "no leader found for " in error.message
             doubtful = error in (errors[0], errors[-1]) and session and failure == "paused"
             assert error.code is (Code.DEADLINE_EXCEEDED if doubtful else Code.NOT_LEADER), error
             assert ("may or may not have been applied" in error.message) == doubtful

@@ -38,8 +38,8 @@ def test_each_code_has_the_right_certainty_and_retry_decision(code):
     [
         (None, [], False, Code.DEADLINE_PASSED, "no answer within the deadline; nothing was applied"),
         (None, [], True, Code.DEADLINE_EXCEEDED, ""),
-        (UNSENT, [UNSENT], False, UNSENT, "none of its replicas could be reached for 2.0 s (why); run"),
-        (UNSENT, [UNSENT, NOT_LEADER], False, NOT_LEADER, "no leader found for 2.0 s; run `tenfold status`"),
+        (UNSENT, [UNSENT], False, UNSENT, "none of its replicas could be reached for 2.0 s (why); see"),
+        (UNSENT, [UNSENT, NOT_LEADER], False, NOT_LEADER, "no leader found for 2.0 s; see `tenfold status`"),
         (BROKEN, [BROKEN, NOT_LEADER], False, NOT_LEADER, "no leader found for 2.0 s"),
         (BROKEN, [BROKEN, NOT_LEADER], True, Code.DEADLINE_EXCEEDED, "no leader found for 2.0 s"),
         (UNSENT, [UNSENT, BROKEN], False, Code.DEADLINE_PASSED, "no answer within the deadline; the last error"),
