@@ -10,6 +10,9 @@ from typing import Self
 
 from tenfold.cluster.faults.parameters import Direction
 
+KILL_HOLDER = "kill-holder"
+PAUSE_HOLDER = "pause-holder"
+
 
 class NodeChoice(StrEnum):
     """A target that stands for a node, which is chosen when the fault starts."""
@@ -38,7 +41,7 @@ class Entry:
     """The nodes on the other side of a network fault. If empty, all other nodes."""
     direction: Direction = Direction.BOTH
     amount_s: float | None = None
-    """The delay, staleness or clock skew, which a file gives as `by` or `skew`. None selects the default."""
+    """The delay, staleness, clock skew or lock-delay: a file's `by`, `skew` or `lock_delay`. None is the default."""
     jitter_s: float = 0.0
     clock_rate: float = 1.0
     further_targets: tuple[str, ...] = ()
@@ -58,7 +61,7 @@ class Entry:
     @property
     def restarts_at_once(self) -> bool:
         """Whether this kills a process without keeping it down. A node always stays down until its fault ends."""
-        return False
+        return self.kind == KILL_HOLDER
 
     def aimed_at(self, targets: Sequence[str]) -> Self:
         return replace(self, target=targets[0], further_targets=tuple(targets[1:]))

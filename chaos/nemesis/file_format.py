@@ -13,7 +13,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from tenfold.chaos.base.yaml_fields import Value
 from tenfold.chaos.nemesis.catalog import step_named
-from tenfold.chaos.nemesis.entry import Entry, NodeChoice
+from tenfold.chaos.nemesis.entry import PAUSE_HOLDER, Entry, NodeChoice
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.faults.durations import format_seconds
 from tenfold.cluster.faults.parameters import Direction, Parameter, ValueType
@@ -124,7 +124,8 @@ def _apply_ending(value: Value, timeline: Sequence[E]) -> list[E]:
 
     def is_meant(entry: E) -> bool:
         has_target = targets is None or not targets.isdisjoint(entry.targets)
-        return entry.at_s < at_s and has_target and action in (HEAL, step_named(entry.kind).undo_step)
+        undo_step = step_named("pause" if entry.kind == PAUSE_HOLDER else entry.kind).undo_step
+        return entry.at_s < at_s and has_target and action in (HEAL, undo_step)
 
     def cut_short(entry: E) -> E:
         last_start_s = max(takewhile(lambda start_s: start_s < at_s, entry.times_s()))

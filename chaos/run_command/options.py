@@ -9,7 +9,10 @@ from typing import Annotated
 import typer
 
 from tenfold.chaos.nemesis.catalog import FAULTS
+from tenfold.chaos.nemesis.faults.holders import TIMED_HOLDER_FAULTS
+from tenfold.chaos.selftest.duration import parse_lock_ttl_ms
 from tenfold.chaos.selftest.workloads.registry import (
+    LOCK_WORKLOAD,
     find_workload_file,
     workloads_with,
 )
@@ -85,6 +88,14 @@ Fencing = Annotated[
         help="Check fencing tokens on writes under a lock. Turn this off to see the stale writes that fencing prevents."
     ),
 ]
+LockTtl = Annotated[
+    str | None,
+    typer.Option(
+        metavar="DURATION",
+        help="Give the leases of the lock workload's holders this TTL, from 500ms to 60s. Without --workload, this "
+        "selects `lock`. Default: 500ms to 4s at random, and 2s for a holder that a timeline hits.",
+    ),
+]
 StrictTiming = Annotated[
     bool,
     typer.Option(
@@ -154,6 +165,10 @@ def parse_faults(text: str) -> tuple[str, ...]:
     """Parse `--faults`, which accepts old names too. Return the names that histories store. Raises InvalidArgument."""
     names = [standard_fault_name(name.strip()) for name in text.split(",")]
     for name in names:
+        if name in TIMED_HOLDER_FAULTS:
+            raise invalid(
+                "faults", f"{name} is an entry of an experiment file's timeline; `holder` kills random holders"
+            )
         if name not in FAULTS and (advice := describe_other_commands(name, RUN)):
             raise invalid("faults", advice)
     return tuple(map(stored_fault_name, parse_names("faults", ",".join(names), FAULTS)))
@@ -183,6 +198,16 @@ def parse_workloads(text: str) -> tuple[str, ...]:
     workloads = parse_names("load", ",".join(names), workloads_with("workload"))
     require_libraries(workloads)
     return workloads
+
+
+def parse_lock_ttl(text: str | None, workloads: Iterable[str]) -> int | None:
+    """Return `--lock-ttl` in milliseconds, or None. Raises InvalidArgument, also if no workload would use it."""
+    if text is None:
+        return None
+    ttl_ms = parse_lock_ttl_ms(text)
+    if LOCK_WORKLOAD not in workloads:
+        raise invalid("lock_ttl", f"applies only to the workload {LOCK_WORKLOAD}")
+    return ttl_ms
 
 
 def parse_required(text: str | None, workloads: Iterable[str]) -> tuple[str, ...]:

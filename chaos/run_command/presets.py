@@ -217,8 +217,8 @@ def _load_preset(name: str) -> typer.Typer:
     hidden = {"name", "in_groups", *preset.hidden_options.split()}
     if preset.name != "any":
         hidden.add("file")
-    if "fencing" in hidden:  # Both concern only locks.
-        hidden.add("strict_timing")
+    if "fencing" in hidden:  # All three concern only locks.
+        hidden |= {"strict_timing", "lock_ttl"}
 
     async def run_preset(**arguments: Any) -> int:
         if file := arguments.get("file"):

@@ -20,6 +20,7 @@ from tenfold.chaos.run_command.options import (
     Faults,
     Fencing,
     File,
+    LockTtl,
     Out,
     PlantedBug,
     Rate,
@@ -36,6 +37,7 @@ from tenfold.chaos.run_command.options import (
     check_cluster,
     parse_bug,
     parse_faults,
+    parse_lock_ttl,
     parse_names,
     parse_required,
     parse_workloads,
@@ -44,6 +46,7 @@ from tenfold.chaos.selftest.duration import parse_duration
 from tenfold.chaos.selftest.workloads.registry import (
     DEFAULT_WORKLOAD,
     FILE_FAULTS,
+    LOCK_WORKLOAD,
     is_workload_file,
     workloads_with,
 )
@@ -133,6 +136,7 @@ async def run(
     replicas: Replicas = None,
     shards: Annotated[int, typer.Option(help="Split the data into this many shards.")] = 12,
     fencing: Fencing = True,
+    lock_ttl: LockTtl = None,
     strict_timing: StrictTiming = False,
     directory: RunningCluster = None,
     zones: Zones = None,
@@ -156,6 +160,8 @@ async def run(
 
     replicas = min(DEFAULT_REPLICAS, nodes) if replicas is None else replicas
     zone_names = parse_zones(zones)
+    if lock_ttl is not None and not name and load == DEFAULT_WORKLOAD and not was_passed(context, "load"):
+        load = LOCK_WORKLOAD
     if is_workload_file(load):
         name = name or to_directory_name(Path(load).stem)
         rate = rate or FILE_STEPS_PER_S
@@ -177,6 +183,7 @@ async def run(
         seed=seed if seed is not None else experiment.draw_seed(),
         rounds=rounds,
         fencing=fencing,
+        lock_ttl_ms=parse_lock_ttl(lock_ttl, workloads),
         strict_timing=strict_timing,
         faults=kinds,
         workloads=workloads,
@@ -252,6 +259,7 @@ def arguments_from_file(path: Path, context: typer.Context) -> dict[str, object]
         "faults": ",".join(file.faults),
         "duration": f"{file.duration_s:f}s",
         "seed": file.seed,
+        "lock_ttl": file.lock_ttl,
     }
     return {name: value for name, value in arguments.items() if not was_passed(context, name)}
 
@@ -264,6 +272,7 @@ def _with_timeline(options: Options, nodes: list[str], zones: Iterable[str]) -> 
 
     if options.file:
         file = ExperimentFile(Path(options.file), RUN)
+        file.require_holders(options.workloads)
         if not options.has_faults_of_file:
             file.replace_faults(options.faults)
         timeline = file.timeline(nodes, zones, options.duration_s, options.seed)

@@ -20,6 +20,7 @@ from tenfold.chaos.nemesis.catalog import has_effect
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.nemesis.entry import Entry, NodeChoice
 from tenfold.chaos.nemesis.fault import NodeFault
+from tenfold.chaos.nemesis.faults.holders import TIMED_HOLDER_FAULTS, TimedHolders
 from tenfold.chaos.nemesis.runner import Nemesis
 from tenfold.chaos.nemesis.schedules.staged import TimelineProbes
 from tenfold.chaos.nemesis.target import Target
@@ -87,7 +88,9 @@ class Timeline:
         duration_s: float,
         seed: int,
         probes: TimelineProbes | None = None,
+        holders: TimedHolders | None = None,
     ) -> None:
+        self._holders = holders
         self._nemesis = nemesis
         self._probes = probes
         self._target = nemesis.target
@@ -125,6 +128,19 @@ class Timeline:
         return False
 
     async def _follow(self, position: int) -> None:
+        is_of_holder = self._entries[position].kind in TIMED_HOLDER_FAULTS
+        await (self._follow_holder(position) if is_of_holder else self._follow_nodes(position))
+
+    async def _follow_holder(self, position: int) -> None:
+        assert self._holders is not None, "the experiment file requires the lock workload"
+        entry = self._entries[position]
+        async for at_s in due_times(entry, self._elapsed_s, self._duration_s):
+            try:
+                await self._holders.hit_holder(position, min(entry.for_s or inf, self._duration_s - at_s))
+            except TenfoldError as error:
+                self._nemesis.log.record_fault("info", SKIPPED, entry=position, note=error.message)
+
+    async def _follow_nodes(self, position: int) -> None:
         entry = await self._prepare_probes(position)
         async for at_s in due_times(entry, self._elapsed_s, self._duration_s):
             for_s = min(entry.for_s or inf, self._duration_s - at_s)

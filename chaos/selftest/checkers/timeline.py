@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from enum import StrEnum
 
 import msgspec
 
 from tenfold.chaos.nemesis.catalog import step_named
 from tenfold.chaos.nemesis.entry import Entry
+from tenfold.chaos.nemesis.faults.holders import TIMED_HOLDER_FAULTS
 from tenfold.chaos.nemesis.schedules.timeline import SKIPPED, TIMELINE_START, Occurrence
 from tenfold.chaos.selftest.history import History, HistoryError
 
@@ -20,13 +22,53 @@ class TimedFault(msgspec.Struct):
     target: str
     """As the entry names it."""
     nodes: list[str]
-    """Empty if the fault was not injected."""
+    """The nodes, or the holder process. Empty if the fault was not injected."""
     start_s: float
     end_s: float
     due_s: float
     note: str = ""
     no_effect: str = ""
     """Why it could have no effect, or "" if it could."""
+
+
+class WaitOutcome(StrEnum):
+    """What became of a lock whose holder a timeline has hit."""
+
+    PASSED_ON = "passed-on"
+    KEPT = "kept"
+    """A paused holder resumed before its lease was seen to end."""
+    NOT_SEEN = "not-seen"
+    """No client was seen to get the lock."""
+
+
+class WaitParts(msgspec.Struct, frozen=True):
+    """They add up to the wait. `services/lock/checks/waits.py` defines them."""
+
+    ttl_ms: int
+    election_ms: int
+    lock_delay_ms: int
+    other_ms: int
+
+
+class LockWait(msgspec.Struct, frozen=True):
+    """One lock of a holder that an entry has hit, as `--json` prints it. Only one that passed on has a wait."""
+
+    entry: int
+    fault: str
+    at_s: float
+    holder: str
+    lock: str
+    shard: int
+    lease_ms: int
+    """The whole TTL."""
+    outcome: WaitOutcome
+    wait_ms: int | None = None
+    """From the fault until the next holder's acquire returned."""
+    parts: WaitParts | None = None
+    elections: list[str] = []
+    """The shard's changes of leader during the wait, such as `n2 to n3`."""
+    late_write_refused: bool = False
+    """Whether the former holder wrote with its token again, and was refused."""
 
 
 def entries_of(history: History) -> list[Entry]:
@@ -60,11 +102,12 @@ def find_timed_faults(history: History, entries: Sequence[Entry]) -> list[TimedF
         repeats = int(round((now_s - entry.at_s) / entry.every_s, 2)) if entry.every_s else 0
         due_s = entry.at_s + repeats * (entry.every_s or 0.0)
         fault = TimedFault(event.entry, entry.kind, "+".join(entry.targets), [], now_s, now_s, round(due_s, 3))
+        is_of_holder = event.f in TIMED_HOLDER_FAULTS
         if event.f == SKIPPED:
             fault.no_effect = event.note or ""
             faults.append(fault)
             cut_links.append(())
-        elif event.type == "invoke" and step_named(event.f).noun:  # There is one such event for each node.
+        elif event.type == "invoke" and (step_named(event.f).noun or is_of_holder):  # There is one for each node.
             if event.entry not in lasting:
                 fault.note = event.note or ""
                 fault.end_s = on_clock(history.end_ns)
@@ -72,7 +115,7 @@ def find_timed_faults(history: History, entries: Sequence[Entry]) -> list[TimedF
                 faults.append(fault)
                 cut_links.append(event.links or ())
             lasting[event.entry].nodes.append(event.node or "")
-        elif event.type == "invoke" and event.entry in lasting:
+        elif (event.type == "invoke" or is_of_holder) and event.entry in lasting:  # No step undoes a holder's fault.
             lasting.pop(event.entry).end_s = now_s
     occurrences = [
         Occurrence(fault.kind, fault.nodes, entries[fault.entry].peers, fault.start_s, fault.end_s, links)

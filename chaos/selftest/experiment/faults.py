@@ -18,6 +18,7 @@ from tenfold.chaos.nemesis.catalog import fault_named, step_named
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.nemesis.failover import FailoverObserver
 from tenfold.chaos.nemesis.faults.clock import ClockFaults
+from tenfold.chaos.nemesis.faults.holders import TimedHolders
 from tenfold.chaos.nemesis.runner import Nemesis
 from tenfold.chaos.nemesis.schedules.random import RandomSchedule, plan_faults
 from tenfold.chaos.nemesis.schedules.rounds import FaultRounds
@@ -97,7 +98,8 @@ class FaultPhase:
         options = self.options
         nemesis = self.nemesis
         probes = None if self.probes is None else TimelineProbes(nemesis, self.probes, self.cluster)
-        timeline = Timeline(nemesis, options.timeline, duration_s, options.seed, probes)
+        holders = next((workload for workload in self.workloads if isinstance(workload, TimedHolders)), None)
+        timeline = Timeline(nemesis, options.timeline, duration_s, options.seed, probes, holders)
         schedule = RandomSchedule(
             nemesis,
             clocks=self.clocks,

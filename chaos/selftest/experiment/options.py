@@ -41,6 +41,8 @@ class Options(msgspec.Struct, frozen=True):
     """The number of rounds of each fault that has rounds. 0 runs as many as start within its share of the time."""
     fencing: bool = True
     """Whether writes under a lock carry its fencing token."""
+    lock_ttl_ms: int | None = None
+    """The TTL of the leases of lock holders. By default, each turn draws one."""
     strict_timing: bool = False
     """Whether the limits on the speed of locks count for the verdict."""
     faults: tuple[str, ...] = ("kill",)

@@ -269,6 +269,8 @@ class _Experiment:
             start_ns=self._start_ns,
             faults=options.faults,
             fencing=options.fencing,
+            lock_ttl_ms=options.lock_ttl_ms,
+            timeline=options.timeline,
             variables=self._cluster.env(),
             logs=self._logs,
             intensity=options.intensity,

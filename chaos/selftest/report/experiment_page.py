@@ -45,6 +45,7 @@ from tenfold.chaos.selftest.checkers.result import CheckResult, Result, Witness,
 from tenfold.chaos.selftest.checkers.situations import situation_events
 from tenfold.chaos.selftest.history import Event, Header, History, Operation
 from tenfold.chaos.selftest.report.guarantee_table import guarantees_section
+from tenfold.chaos.selftest.report.lock_waits import lock_waits_section
 from tenfold.chaos.selftest.report.lost_writes import lost_writes_section
 from tenfold.chaos.selftest.report.node_faults import faults_section, of_nodes
 from tenfold.chaos.selftest.report.operation_series import throughput_and_latency
@@ -86,6 +87,7 @@ def write_experiment_report(path: Path, history: History, check: CheckResult, ti
     may_blame_recovery = bool(check.violations) and not history.program  # A workload file's story comes first.
     sections = [
         None if history.program else summary_section(check),
+        lock_waits_section(check),
         faults_section(page, history.header.cluster.get("nodes", ()), node_faults),
         guarantees_section(check.guarantees),
         timeline_section(history, check.timeline),
@@ -355,6 +357,8 @@ def repeat_command(header: Header) -> str:
     if options.get("zones"):
         words += ["--zones", ",".join(options["zones"])]
     words += msgspec.convert(options.get("topology", {}), Topology).options()
+    if options.get("lock_ttl_ms"):
+        words += ["--lock-ttl", f"{options['lock_ttl_ms'] / 1000:g}s"]
     if options.get("strict_timing"):
         words.append("--strict-timing")
     if options.get("fencing") is False:

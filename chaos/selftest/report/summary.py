@@ -34,6 +34,7 @@ from tenfold.chaos.selftest.report.guarantee_table import (
     guarantee_lines_by_service,
     guarantee_rows,
 )
+from tenfold.chaos.selftest.report.lock_waits import lock_wait_lines, lock_waits_markdown
 from tenfold.chaos.selftest.report.node_faults import count_faults
 from tenfold.chaos.selftest.report.services import (
     SERVICE_COLUMNS,
@@ -87,7 +88,8 @@ def _last_screen(check: CheckResult, figures: Mapping[str, object], lines_max: i
         *([check.explanation] if check.explanation else []),
     ]
     services = align_columns([SERVICE_COLUMNS, *service_rows(check)])
-    lines = _paragraphs(services, map(one_line, [*_figure_lines(figures.items()), *remarks]))
+    waits = lock_wait_lines(check)
+    lines = _paragraphs(services, waits, map(one_line, [*_figure_lines(figures.items()), *remarks]))
     free_lines = max(EXPLANATION_LINES_MIN, lines_max - len(lines) - 1)
     return [*lines, *_paragraphs(explanation_lines(explain_violations(check), free_lines))]
 
@@ -177,6 +179,7 @@ def _report_lines(path: Path, history: History, check: CheckResult, progress: Pr
         yield "* skipped: " + markdown_text(f"{standard_fault_name(kind)}: {reason}")
     yield f"* options: {markdown_code(msgspec.json.encode(history.header.options).decode())}"
     yield from timeline_markdown(history, check.timeline)
+    yield from lock_waits_markdown(check)
     yield from findings_section(check)
     yield from check.sections(path.parent, progress)
     yield from _outage_lines(history)

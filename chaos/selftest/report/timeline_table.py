@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from tenfold.chaos.base.report.markup import Html, section, table
+from tenfold.chaos.nemesis.entry import KILL_HOLDER
 from tenfold.chaos.nemesis.schedules.timeline import LATE_S
 from tenfold.chaos.selftest.checkers.result import markdown_table, one_line
 from tenfold.chaos.selftest.checkers.timeline import TimedFault, timeline_start_ns
@@ -20,8 +21,9 @@ def timeline_lines(faults: Sequence[TimedFault], heading: str = "timeline") -> I
         return
     yield f"  {heading}"
     for fault in faults[:TERMINAL_FAULTS_MAX]:
-        length = f" for {_length(fault)}" if fault.nodes else ""
-        yield "    " + one_line(f"{_label(fault)} at {fault.start_s:.1f} s{length}: {_remark(fault)}")
+        length = f" for {_length(fault)}" if fault.nodes and _length(fault) else ""
+        remark = f": {_remark(fault)}" if _remark(fault) else ""
+        yield "    " + one_line(f"{_label(fault)} at {fault.start_s:.1f} s{length}{remark}")
     if len(faults) > TERMINAL_FAULTS_MAX:
         yield f"    and {len(faults) - TERMINAL_FAULTS_MAX} more"
     yield ""
@@ -55,9 +57,10 @@ def _label(fault: TimedFault) -> str:
 
 
 def _length(fault: TimedFault) -> str:
-    return f"{fault.end_s - fault.start_s:.1f} s"
+    return "" if fault.kind == KILL_HOLDER else f"{fault.end_s - fault.start_s:.1f} s"
 
 
 def _remark(fault: TimedFault) -> str:
     remark = f"no effect, because {fault.no_effect}" if fault.no_effect else fault.note
-    return f"{remark}; late, it was due at {fault.due_s:g} s" if fault.start_s - fault.due_s > LATE_S else remark
+    lateness = f"late, it was due at {fault.due_s:g} s" if fault.start_s - fault.due_s > LATE_S else ""
+    return "; ".join(filter(None, [remark, lateness]))

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 
 DEFAULT_WORKLOAD = "kv"
 """The default workload. It creates the clients of a simulated cluster and checks histories that name no workload."""
+LOCK_WORKLOAD = "lock"
 
 FILE_CLIENTS = 4
 FILE_FAULTS = "kill,pause,partition,kill:client,pause:client,partition:client"

@@ -16,10 +16,29 @@ from tenfold.chaos.selftest.checkers.fault_periods import find_fault_periods
 from tenfold.chaos.selftest.checkers.occasions import NodeFaults
 from tenfold.chaos.selftest.checkers.timeline import describe_ineffective, find_timed_faults
 from tenfold.chaos.selftest.history import Recorder, make_header, parse_history
+from tenfold.cluster.errors import Code, TenfoldError
 from tests.chaos.nemesis.fake_cluster import FakeCluster
 from tests.client import virtual_time
 
 SETUP_S = 100
+
+
+class FakeHolders:
+    """Each entry has a holder, which is never replaced."""
+
+    def __init__(self, recorder, entries):
+        self._recorder, self._entries, self._killed = recorder, entries, set()
+
+    async def hit_holder(self, position, for_s):
+        kind = self._entries[position].kind
+        if position in self._killed:
+            raise TenfoldError(Code.UNAVAILABLE, "it is dead")
+        self._recorder.record_fault("invoke", kind, node="holder-5", entry=position)
+        if kind == "kill-holder":
+            self._killed.add(position)
+        else:
+            await asyncio.sleep(for_s)
+        self._recorder.record_fault("ok", kind, node="holder-5", entry=position)
 
 
 def run(entries, duration_s=10, random_faults=(), cluster=None):
@@ -32,7 +51,7 @@ def run(entries, duration_s=10, random_faults=(), cluster=None):
         start_ns = round((clock() - SETUP_S) * 1e9)
         recorder = Recorder(file, make_header(1, {}, {}), lambda: round(clock() * 1e9), start=start_ns)
         nemesis = Nemesis(RealTarget(cluster), recorder)
-        timeline = Timeline(nemesis, entries, duration_s, seed=1)
+        timeline = Timeline(nemesis, entries, duration_s, seed=1, holders=FakeHolders(recorder, entries))
         schedule = RandomSchedule(nemesis, must_wait=timeline.takes_node_down_soon)
         await schedule.start()
         await asyncio.gather(timeline.run(), schedule.run(plan_faults(1, duration_s, random_faults), duration_s))
@@ -52,6 +71,16 @@ def test_faults_keep_their_times_and_end_with_the_duration():
         (["n1"], 9, 9, 10),
     ]
     assert faults[1].note == "n2 > n3, n3 > n2"
+
+
+def test_faults_of_holders_keep_their_times_and_one_without_a_holder_is_skipped():
+    entries = [Entry("kill-holder", at_s=1, every_s=5), Entry("pause-holder", at_s=8)]
+    faults = find_timed_faults(run(entries), entries)
+    assert [(fault.kind, fault.start_s, fault.end_s, fault.no_effect) for fault in faults] == [
+        ("kill-holder", 1, 1, ""),
+        ("kill-holder", 6, 6, "it is dead"),
+        ("pause-holder", 8, 10, ""),
+    ]
 
 
 def test_overlapping_faults_of_one_node_each_have_their_own_period():

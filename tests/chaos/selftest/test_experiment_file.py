@@ -20,6 +20,7 @@ from tenfold.chaos.selftest.report.experiment_page import repeat_command
 from tenfold.client.cli.output import run_app
 from tenfold.cluster.errors import invalid
 
+REPOSITORY = Path(__file__).parents[3]
 FAILOVER = """
 cluster: {nodes: 3, shards: 1}
 duration: 4s
@@ -66,6 +67,31 @@ timeline:
     assert {entry.label for entry in timeline[4:]} == {"kill:leader"}
 
 
+def test_the_guide_shows_the_example_that_kills_a_holder_with_its_leader():
+    example = REPOSITORY / "examples/holder_and_leader.yaml"
+    file = ExperimentFile(example, "tenfold chaos run")
+    holder, leader = file.timeline(["n1", "n2", "n3"], (), file.duration_s, seed=1)[-2:]
+    assert (holder.kind, leader.kind, holder.target, holder.at_s) == ("kill-holder", "kill", leader.target, leader.at_s)
+    assert example.read_text() in (REPOSITORY / "docs/guides/chaos.md").read_text()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("arguments", "ttl_ms"), [("--lock-ttl 3s", 3000), ("a.yaml", 700), ("a.yaml --lock-ttl 3s", 3000)]
+)
+def test_the_ttl_of_locks_reaches_the_options_and_selects_their_workload(run, monkeypatch, arguments, ttl_ms):
+    seen = []
+
+    async def refuse(options, *_):
+        seen.append((options.workloads, options.lock_ttl_ms))
+        raise invalid("test", "enough")
+
+    monkeypatch.setattr(experiment, "run", refuse)
+    run(f"chaos run {arguments}", "lock_ttl: 700ms")
+    assert seen == [(("lock",), ttl_ms)]
+    assert "applies only to the workload lock" in run(f"chaos run {arguments} --workload kv", "lock_ttl: 700ms")[2]
+
+
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("command", "text", "message"),
@@ -84,6 +110,13 @@ timeline:
             "cannot end a part of kill:n1+n2",
         ),
         ("chaos run --duration 2s", "timeline: [{fault: kill, at: 3s}]", "not within the duration"),
+        ("chaos run", "lock_ttl: 61s", "61s is not between 500ms and 60s"),
+        ("chaos run --workload kv", "timeline: [{fault: kill-holder}]", "needs the workload lock"),
+        ("chaos run", "timeline: [{fault: kill-holder, target: n1}]", "'n1' is not a target of kill-holder"),
+        ("chaos run", "timeline: [{fault: pause-holder, lock_delay: 11s}]", "must be from 0 to 10 s"),
+        ("chaos run", "faults: [kill-holder]", "is an entry of `timeline`"),
+        ("sim run", "timeline: [{fault: kill-holder}]", "has no holder processes"),
+        ("sim run", "lock_ttl: 2s", "has no holder processes"),
         ("sim run", "timeline: [{fault: throttle}]", "cannot inject throttle"),
         ("sim run", "faults: [standby]", "cannot inject standby"),
         ("sim run", "timeline: [{fault: kill, target: primary}]", "cannot aim at primary"),

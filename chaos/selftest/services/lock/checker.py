@@ -32,10 +32,12 @@ from tenfold.chaos.selftest.checkers.result import (
     summary_figures,
     verdict_for,
 )
+from tenfold.chaos.selftest.checkers.timeline import LockWait
 from tenfold.chaos.selftest.history import Event, History, Operation
 from tenfold.chaos.selftest.services.lock.checks.census_liveness import unfinished_shards
 from tenfold.chaos.selftest.services.lock.checks.findings import Findings, check_invariants
 from tenfold.chaos.selftest.services.lock.checks.killed_holders import holder_process_of
+from tenfold.chaos.selftest.services.lock.checks.waits import measure_waits
 from tenfold.chaos.selftest.services.lock.guarantees import FENCED, GUARANTEE_OF, count_occasions
 from tenfold.chaos.selftest.services.lock.holds import HOLDER_FAULTS, Invariant, is_unanswered_end
 from tenfold.chaos.selftest.services.lock.pictures.page import draw_locks
@@ -83,6 +85,8 @@ class LockResult(Result):
     """The faults of nodes and holders, by kind."""
     skipped: list[str]
     """The kinds of fault that were requested but are not possible on this machine."""
+    lock_waits: list[LockWait]
+    """The wait for each lock of a holder that the timeline has killed or paused."""
 
 
 def check_history(history: History, path: Path, *, has_feed: bool = True) -> CheckResult:
@@ -103,7 +107,8 @@ def check_history(history: History, path: Path, *, has_feed: bool = True) -> Che
     violations = [*(witness.text for witness in witnesses), *registers.violations]
     witnesses.sort(key=lambda witness: -len(set(witness.senders.values())))  # Stories of two holders lead the reports.
     questions = [*((Invariant.FENCE, text) for text in registers.undecided), *_undecided_reasons(findings, has_feed)]
-    undecided = [text for _, text in questions]
+    waits, ineffective_entries = measure_waits(findings.evidence, history)
+    undecided = [*(text for _, text in questions), *ineffective_entries]
     register_violations = [Witness(text, guarantee=FENCED.name) for text in registers.violations]
     low_confidence = _low_confidence_reasons(history, operations, faults, findings.acquisitions)
 
@@ -116,7 +121,7 @@ def check_history(history: History, path: Path, *, has_feed: bool = True) -> Che
         faults=len(faults),
         weak=bool(low_confidence),  # the stored name of the flag for low confidence
     )
-    result = _build_result(common, findings, faults, history)
+    result = _build_result(common, findings, faults, history, waits)
     summary = [*summary_figures(result), *_summary_rows(result)]
     report_section = partial(expiry_section, findings.expiry_delays_ms, findings.orphaned_locks)
     return CheckResult(
@@ -183,7 +188,9 @@ def _low_confidence_reasons(
     return reasons
 
 
-def _build_result(common: Result, findings: Findings, faults: Sequence[Event], history: History) -> LockResult:
+def _build_result(
+    common: Result, findings: Findings, faults: Sequence[Event], history: History, waits: list[LockWait]
+) -> LockResult:
     """Add the figures about locks to those that every workload reports."""
     orphans = findings.orphaned_locks
     censuses = [census for shard in findings.evidence.censuses.values() for census in shard if not census.is_final]
@@ -208,6 +215,7 @@ def _build_result(common: Result, findings: Findings, faults: Sequence[Event], h
         ),
         fault_kinds=dict(sorted(Counter(fault.f for fault in faults).items())),
         skipped=sorted(history.header.options.get("skipped", {})),
+        lock_waits=waits,
     )
 
 

@@ -15,6 +15,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import NamedTuple
 
+from tenfold.chaos.nemesis.entry import Entry
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.history import History, Operation, Recorder
@@ -56,6 +57,9 @@ class ProcessContext(NamedTuple):
     """The cluster under test, for checks that look at its nodes."""
     small_limits: bool = False
     """Whether the nodes have the limits of `recovery/limits.py`."""
+    lock_ttl_ms: int | None = None
+    """The TTL of the leases of lock holders, if the user has chosen one."""
+    timeline: Sequence[Entry] = ()
 
     @property
     def token(self) -> str:

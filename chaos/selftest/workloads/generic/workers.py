@@ -136,6 +136,8 @@ class WorkerPool(BaseWorkload):
     def __init__(self, recorder: Recorder) -> None:
         super().__init__(recorder)
         self.workers: list[Worker] = []
+        self.reserved_workers: list[Worker] = []
+        """Those that no random fault may hit."""
         self._workers_started = 0
 
     @property
@@ -147,7 +149,7 @@ class WorkerPool(BaseWorkload):
     @property
     def operations(self) -> int:
         """The number of operations completed so far, including those of the workers."""
-        for worker in self.workers:
+        for worker in (*self.workers, *self.reserved_workers):
             self._count_outcomes(worker)
         return super().operations
 
@@ -224,7 +226,12 @@ class WorkerPool(BaseWorkload):
     async def replace_worker(self, index: int, fault: ClientFault) -> None:
         """Kill the worker at this index of `workers` or let it leave, and start another one in its place."""
         worker = self.workers[index]
-        self._begin_fault(worker, fault)
+        await self.end_worker(worker, fault)
+        self.workers[index] = await self.start_replacement(worker)
+
+    async def end_worker(self, worker: Worker, fault: ClientFault, entry: int | None = None) -> None:
+        """Kill a worker or let it leave. `entry` is the position in the timeline that has asked for that."""
+        self._begin_fault(worker, fault, entry=entry)
         if fault is ClientFault.KILL:
             worker.signal(SIGKILL)
         else:
@@ -232,8 +239,7 @@ class WorkerPool(BaseWorkload):
         await worker.wait_or_kill()
         self._count_outcomes(worker)
         self.outcome_counts["info"] += max(0, worker.open_operations)  # No completion will follow.
-        self.recorder.record_fault("ok", f"{fault}-{worker.kind}", node=worker.name)
-        self.workers[index] = await self.start_replacement(worker)
+        self.recorder.record_fault("ok", f"{fault}-{worker.kind}", node=worker.name, entry=entry)
 
     def pause_worker(self, draw: float) -> Undo:
         """Pause a worker that has no active fault, if there is one. `draw`, in [0, 1), selects it.
@@ -259,36 +265,47 @@ class WorkerPool(BaseWorkload):
         healthy = [worker for worker in self.workers if not worker.active_faults]
         if not healthy:
             return lambda: None
-        worker = healthy[int(draw * len(healthy))]
-        self._begin_fault(worker, fault, note)
+        return self.inject_into(healthy[int(draw * len(healthy))], fault, inject, note)
+
+    def inject_into(
+        self,
+        worker: Worker,
+        fault: str,
+        inject: Callable[[Worker], Undo],
+        note: str | None = None,
+        entry: int | None = None,
+    ) -> Undo:
+        """Record and inject a lasting fault. Return a function that undoes it and records that."""
+        self._begin_fault(worker, fault, note, entry)
         undo = inject(worker)
 
         def heal() -> None:
             undo()
             worker.active_faults -= 1
-            self.recorder.record_fault("ok", f"{fault}-{worker.kind}", node=worker.name)
+            self.recorder.record_fault("ok", f"{fault}-{worker.kind}", node=worker.name, entry=entry)
 
         return heal
 
-    def _begin_fault(self, worker: Worker, fault: str, note: str | None = None) -> None:
+    def _begin_fault(self, worker: Worker, fault: str, note: str | None = None, entry: int | None = None) -> None:
         """Record a fault that is about to be injected, and count it as active.
 
         Raises RuntimeError if the worker has exited by itself.
         """
         if worker.process.returncode is not None:
             raise _unexpected_exit(worker)
-        self.recorder.record_fault("invoke", f"{fault}-{worker.kind}", node=worker.name, note=note)
+        self.recorder.record_fault("invoke", f"{fault}-{worker.kind}", node=worker.name, note=note, entry=entry)
         worker.active_faults += 1
         if f"{fault}-{worker.kind}" in self.counted_faults:
             self.injected[f"{fault}-{worker.kind}"] += 1
 
     async def stop_workers(self) -> None:
         """Ask all workers to exit, and kill those that take too long. Raises RuntimeError if one has failed."""
-        for worker in self.workers:
+        workers = [*self.workers, *self.reserved_workers]
+        for worker in workers:
             worker.ask_to_exit()
-        for worker in self.workers:
+        for worker in workers:
             await worker.wait_or_kill()
-        for worker in self.workers:
+        for worker in workers:
             if (worker.process.returncode or 0) > 0:  # a negative code is a signal
                 raise _unexpected_exit(worker)
 

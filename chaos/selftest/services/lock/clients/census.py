@@ -28,7 +28,8 @@ from tenfold.proto.gen.lock_pb2 import LockAnswer, LockCommand, LockEndLease, Lo
 CENSUS = "census"
 INTERVAL_S = 0.25
 FINAL_CENSUSES_MAX = 64
-"""They span at least 16 s, which is 5 s more than the workload's longest TTL and lock-delay together."""
+FINAL_MARGIN_S = 5.0
+"""The final censuses span at least this much more than the workload's longest TTL and lock-delay together."""
 FINAL_FAILURES_MAX = 3
 UNUSED_LEASE = 1
 
@@ -109,8 +110,9 @@ class CensusTaker:
             with suppress(TenfoldError):
                 await self._take(shard, is_final=False)
 
-    async def wait_until_free(self, shard: int) -> None:
+    async def wait_until_free(self, shard: int, longest_claim_s: float) -> None:
         """Take final censuses until one is empty, or until they show that a lock does not become free."""
+        interval_s = max(INTERVAL_S, (longest_claim_s + FINAL_MARGIN_S) / FINAL_CENSUSES_MAX)
         answers = failures = 0
         while answers < FINAL_CENSUSES_MAX and failures < FINAL_FAILURES_MAX:
             try:
@@ -119,7 +121,7 @@ class CensusTaker:
                 answers += 1
             except TenfoldError:
                 failures += 1
-            await asyncio.sleep(INTERVAL_S)
+            await asyncio.sleep(interval_s)
 
     async def _take(self, shard: int, *, is_final: bool) -> Census:
         started_ns = self._recorder.now_ns()

@@ -14,18 +14,21 @@ import asyncio
 import os
 import sys
 from contextlib import suppress
+from functools import partial
 
 import structlog
 
 from tenfold.chaos.nemesis.faults.clients import ClientFault, Holder
+from tenfold.chaos.nemesis.faults.holders import TIMED_HOLDER_FAULTS
 from tenfold.chaos.nemesis.schedules.clients import ClientSchedule
 from tenfold.chaos.selftest.checkers.leaders import LeaderWatch, record_loop_lag
 from tenfold.chaos.selftest.services.lock.clients.observer import Observer
 from tenfold.chaos.selftest.services.lock.clients.pacing import keep_fitting_to_host
+from tenfold.chaos.selftest.services.lock.clients.timeline import Assignment, TimedHolder, assign_locks, keep_locks
 from tenfold.chaos.selftest.services.lock.clients.turns import LockClients, Options
 from tenfold.chaos.selftest.services.lock.holds import HOLDER_FAULTS
 from tenfold.chaos.selftest.workloads.generic import clients
-from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, open_worker_history, start_task
+from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, open_worker_history, run_together, start_task
 from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, WorkloadContext
 from tenfold.chaos.selftest.workloads.generic.worker_network import WorkerNetwork, dial_with
 from tenfold.chaos.selftest.workloads.generic.workers import HEAL, Worker, WorkerPool
@@ -46,6 +49,8 @@ class HolderConfig(clients.WorkerConfig, kw_only=True):
     """The secret with which the holder authenticates to the nodes, or "" for none. It is not a fencing token."""
     shards: int
     options: Options
+    assignment: Assignment | None = None
+    """The locks to keep instead of running turns, for a holder of the timeline."""
 
 
 class HolderProcesses(Observer, WorkerPool):
@@ -60,7 +65,16 @@ class HolderProcesses(Observer, WorkerPool):
     def __init__(self, context: WorkloadContext) -> None:
         assert context.processes is not None
         turns_per_s = context.processes.intensity * Options().turns_per_s
-        super().__init__(context, Options(fencing=context.processes.fencing, turns_per_s=turns_per_s))
+        ttl_ms = context.processes.lock_ttl_ms
+        ttl_range_ms = (ttl_ms, ttl_ms) if ttl_ms else Options().ttl_ms
+        options = Options(fencing=context.processes.fencing, turns_per_s=turns_per_s, ttl_ms=ttl_range_ms)
+        super().__init__(context, options)
+        self._timed_holders: dict[int, TimedHolder] = {}  # by the position of the entry
+        for position, entry in enumerate(context.processes.timeline):
+            if entry.kind in TIMED_HOLDER_FAULTS:
+                assignment = assign_locks(entry, position, context, ttl_ms)
+                self.include_locks(assignment.resources, assignment.ttl_ms + assignment.delay_ms)
+                self._timed_holders[position] = TimedHolder(entry, position, assignment, self, self, self._start_holder)
         nodes = NodeClient(dial_with(context.processes.token))
         self._leader_watch = LeaderWatch(context.recorder, self._process_context.addresses, nodes)
 
@@ -72,12 +86,18 @@ class HolderProcesses(Observer, WorkerPool):
             self.workers.append(await self.start_replacement())
         for holder in self.workers:
             await holder.wait_until_ready()
+        await run_together(holder.start() for holder in self._timed_holders.values())
 
     async def run(self) -> None:
         requested = self._process_context.faults
         kills = KILLS if Holder.name in requested else KILLS.limited_to(requested)
         schedules = kills.at_intensity(self._process_context.intensity), INTERRUPTIONS.limited_to(requested)
-        await self.run_clients([self.run_under_faults(*schedules), self.run_probes()])
+        timed = [holder.run() for holder in self._timed_holders.values()]
+        await self.run_clients([self.run_under_faults(*schedules), self.run_probes(), *timed])
+
+    async def hit_holder(self, position: int, for_s: float) -> None:
+        """Implement `TimedHolders`."""
+        await self._timed_holders[position].hit(for_s)
 
     async def close(self) -> None:
         """Stop recording, and stop the holders in case `run` was never reached."""
@@ -86,9 +106,19 @@ class HolderProcesses(Observer, WorkerPool):
 
     async def start_replacement(self, worker: Worker | None = None) -> Worker:
         """Start a holder process. All holders are alike, so the `worker` that it replaces does not matter."""
-        addresses = list(self._process_context.addresses.values())
-        settings = {"addresses": addresses, "shards": self._context.shards, "options": self.options}
-        return await self.start_worker("holder", __name__, HolderConfig, token=self._process_context.token, **settings)
+        return await self._start_holder(None)
+
+    async def _start_holder(self, assignment: Assignment | None) -> Worker:
+        return await self.start_worker(
+            "holder",
+            __name__,
+            HolderConfig,
+            addresses=list(self._process_context.addresses.values()),
+            token=self._process_context.token,
+            shards=self._context.shards,
+            options=self.options,
+            assignment=assignment,
+        )
 
 
 async def run_holder(config: HolderConfig, workload: BaseWorkload) -> None:
@@ -115,7 +145,7 @@ async def run_holder(config: HolderConfig, workload: BaseWorkload) -> None:
     client = await network.connect(ended)
     if client is None:
         return
-    print("serves", flush=True)  # any line shows the parent that this process is ready
+    report_ready = partial(print, "serves", flush=True)  # any line shows the parent that this process is ready
     slots = [ClientSlot(client, start_task)]
     # The context's rate is not used, because `config.options` sets the rate of turns.
     context = WorkloadContext(workload.recorder, slots, config.shards, config.seed, rate_per_s=0)
@@ -125,7 +155,11 @@ async def run_holder(config: HolderConfig, workload: BaseWorkload) -> None:
     pacing = start_task(keep_fitting_to_host(lock_clients), "pacing")
     try:
         await lock_clients.open()
-        await lock_clients.run()
+        if config.assignment is None:
+            report_ready()
+            await lock_clients.run()
+        else:
+            await keep_locks(lock_clients, config.assignment, report_ready)
         # Closing the client would fail the releases of the last turns, which would count against the cluster.
         with suppress(TimeoutError):
             async with asyncio.timeout(config.options.deadline_s):

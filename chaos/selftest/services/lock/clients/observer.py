@@ -8,9 +8,16 @@ from collections.abc import Iterable
 
 from tenfold.chaos.selftest.services.lock.clients.census import CensusTaker
 from tenfold.chaos.selftest.services.lock.clients.names import Resource, lock_prefix, probe_resources
-from tenfold.chaos.selftest.services.lock.clients.probes import RESIDENT_SCRIPTS, TOURING_SCRIPTS, LockProbe, Script
+from tenfold.chaos.selftest.services.lock.clients.probes import (
+    DELAY_MS,
+    RESIDENT_SCRIPTS,
+    TOURING_SCRIPTS,
+    LockProbe,
+    Script,
+)
 from tenfold.chaos.selftest.services.lock.clients.recording import FeedRecorder
 from tenfold.chaos.selftest.services.lock.clients.turns import LockClients, Options
+from tenfold.chaos.selftest.services.lock.holds import LONG_TTL_MS
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext
 from tenfold.chaos.selftest.workloads.generic.register import read_final_values
@@ -33,6 +40,12 @@ class Observer(LockClients):
         self._census_tasks: list[asyncio.Task[None]] = []
         self._background_tasks: list[asyncio.Task[None]] = []
         self._probed: dict[Resource, None] = {}  # an ordered set
+        self._longest_claim_ms = max(LONG_TTL_MS, options.ttl_ms[1]) + DELAY_MS  # a TTL and a lock-delay
+
+    def include_locks(self, resources: Iterable[Resource], claim_ms: int) -> None:
+        """Add locks to the final reads. `claim_ms` is their TTL together with their lock-delay."""
+        self._probed.update(dict.fromkeys(resources))
+        self._longest_claim_ms = max(self._longest_claim_ms, claim_ms)
 
     async def open(self) -> None:
         await super().open()
@@ -69,7 +82,8 @@ class Observer(LockClients):
         registers = [register for resource in resources for register in resource.registers]
         slot = self._slot
         await read_final_values(self, slot.client.kv, slot.start, registers, self.options.deadline_s)
-        await run_together(slot.start(self._census.wait_until_free(shard), "census") for shard in self._shards)
+        waits = (self._census.wait_until_free(shard, self._longest_claim_ms / 1000) for shard in self._shards)
+        await run_together(slot.start(wait, "census") for wait in waits)
 
     async def close(self) -> None:
         await cancel_and_wait([*self._background_tasks, *self._census_tasks])

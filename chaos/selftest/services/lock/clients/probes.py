@@ -48,6 +48,11 @@ class Actor(Turn):
         self._ttl_ms = ttl_ms
         self._session = self._lock.session(ttl_ms) if in_session else None
 
+    @classmethod
+    def of(cls, clients: LockClients, ttl_ms: int) -> Actor:
+        """Return an actor that uses the first client."""
+        return cls(clients, *clients.first_client, ttl_ms, in_session=False)
+
     @property
     def held(self) -> Held:
         return self._acquired[0].held
@@ -75,11 +80,15 @@ class Actor(Turn):
         finally:
             waiting.cancel()
 
+    async def acquire(self, resource: Resource, how: LockOptions, wait_ms: int = WAIT_MS) -> bool:
+        """Acquire a lock and return whether that succeeded."""
+        return await self._acquire_as([resource], self._session, *self._new_request(how, wait_ms))
+
     async def take(self, resource: Resource, how: LockOptions = DEFAULT_LOCK_OPTIONS, wait_ms: int = WAIT_MS) -> bool:
-        """Acquire a lock and return whether that succeeded. If it is lost later, a `lapse` is recorded."""
-        request, how = self._new_request(how, wait_ms)
-        if not await self._acquire_as([resource], self._session, request, how):
+        """Like `acquire`, in a process that no fault hits. If the lock is lost later, a `lapse` is recorded."""
+        if not await self.acquire(resource, how, wait_ms):
             return False
+        request = self._acquired[-1].request
         attempt = LockFacts(lease=request.lease, attempt=request.attempt)
         self._acquired[-1].held.when_lost(
             lambda _: self._clients.record_invocation(LAPSE, resource.lock_name, resource.shard, attempt)("ok")

@@ -61,6 +61,8 @@ SLOW_SHARD_PHRASES = ("too slowly to keep a lease", "the lease renewal in time",
 TURN_JITTER_RANGE = (0.5, 1.5)  # factors of the mean interval between turns
 WRITES_PER_HOLD_RANGE = (1, 4)
 ZOMBIE_PAUSE_TTL_SHARE_RANGE = (0.1, 1.2)
+PAUSE_S_MAX = 4.0
+"""A turn pauses for up to its TTL. With a long one, it could not end in the time that its process gets to exit."""
 
 # Numbers to draw from. A repeated number is more likely.
 EXTRA_LOCK_COUNTS = (0, 0, 0, 0, 1, 2)
@@ -128,6 +130,10 @@ class LockClients(BaseWorkload):
         ]
         self._context = context
         self._calls_by_slot: list[RecordingLockCalls] = []
+
+    @property
+    def first_client(self) -> tuple[ClientSlot, RecordingLockCalls]:
+        return self._context.slots[0], self._calls_by_slot[0]
 
     def record_invocation(self, f: str, key: str, shard: int, request: LockFacts) -> RecordCompletion:
         """Record the start of operation `f`, and return the function that records its completion."""
@@ -202,6 +208,10 @@ class Turn:
         self._lease_id = history_lease_id(owner.name)
         self._acquired: list[Acquisition] = []
 
+    @property
+    def _long_pause_s(self) -> float:
+        return min(self._ttl_ms / 1000, PAUSE_S_MAX)
+
     def _decide(self, probability: float) -> bool:
         """Return True with this probability."""
         return self._rng.random() < probability
@@ -272,7 +282,7 @@ class Turn:
             if self._clients.stopping.is_set() or not await self._acquire([resource], session):
                 return False
             if resource is not resources[-1]:
-                await asyncio.sleep(self._rng.uniform(0, self._ttl_ms / 1000))
+                await asyncio.sleep(self._rng.uniform(0, self._long_pause_s))
         return True
 
     def _draw_request(self, resource: Resource, *, reentrant: bool) -> tuple[LockFacts, LockOptions]:
@@ -365,8 +375,7 @@ class Turn:
 
         Between writes, sometimes renew a lease, or acquire a lock again in `session`.
         """
-        ttl_s = self._ttl_ms / 1000
-        pause_s_max = self._options.hold_s if self._decide(TurnProbability.SHORT_PAUSES) else ttl_s
+        pause_s_max = self._options.hold_s if self._decide(TurnProbability.SHORT_PAUSES) else self._long_pause_s
         for _ in range(self._rng.randint(*WRITES_PER_HOLD_RANGE)):
             if not all(acquired.held.remaining_s for acquired in self._acquired):  # It is 0 for a lost lock.
                 return

@@ -20,7 +20,7 @@ from tests.chaos.selftest.services.lock.script import Script
 
 LOCK_FIELDS = "acquisitions stale_tokens_accepted overlaps expiry_ms expired commit_ms read_ms names_checked"
 LOCK_FIELDS += " waiters_checked violations holder_kills"
-LOCK_FIELDS += " deaths_checked freed_late freed_excused late_ms fault_kinds skipped"
+LOCK_FIELDS += " deaths_checked freed_late freed_excused late_ms fault_kinds skipped lock_waits"
 TWO_HOLDS = "take A 5; release A 6; free 6; take B 9; release B 10; free 10; fault invoke pause-holder holder-1;"
 VALID = f"{TWO_HOLDS} write 5 20; write 9 21; read 9.21 21"
 

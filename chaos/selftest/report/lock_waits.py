@@ -1,0 +1,70 @@
+"""The waits for the locks of holders that a timeline has hit, for the terminal and both reports."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from tenfold.chaos.base.report.markup import Html, omission, section, table
+from tenfold.chaos.selftest.checkers.result import CheckResult, markdown_table
+from tenfold.chaos.selftest.checkers.timeline import LockWait, WaitOutcome
+from tenfold.chaos.selftest.report.guarantee_table import align_columns
+from tenfold.chaos.selftest.workloads.registry import LOCK_WORKLOAD
+
+TITLE = "The wait for a lock"
+INTRODUCTION = (
+    "The wait lasts from the holder's fault until the next client had the lock. It consists of what the last renewal "
+    "had left of the TTL, the elections of the shard, in which a lease does not age, the lock-delay, and the rest."
+)
+COLUMNS = ("fault", "shard", "wait", "= TTL left", "+ election", "+ lock-delay", "+ other", "note")
+TERMINAL_WAITS_MAX = 4
+PAGE_WAITS_MAX = 500
+
+
+def lock_wait_lines(check: CheckResult) -> list[str]:
+    """Return a table for the terminal with the longest waits, or nothing if the timeline has hit no holder."""
+    waits = _waits_of(check)
+    if not waits:
+        return []
+    longest = sorted(waits, key=_longest_first)[:TERMINAL_WAITS_MAX]
+    lines = align_columns([COLUMNS, *(_row(wait) for wait in waits if wait in longest)])
+    omitted = [f"and {len(waits) - len(longest)} more, none of them longer"] if len(waits) > len(longest) else []
+    return [*lines, *omitted]
+
+
+def lock_waits_markdown(check: CheckResult) -> Iterator[str]:
+    if waits := _waits_of(check):
+        yield from ["", f"## {TITLE}", "", INTRODUCTION, "", *markdown_table(COLUMNS, map(_row, waits))]
+
+
+def lock_waits_section(check: CheckResult) -> Html | None:
+    waits = _waits_of(check)
+    rows = list(map(_row, waits[:PAGE_WAITS_MAX]))
+    rest = omission(len(rows), len(waits), "waits")
+    return section(TITLE, INTRODUCTION, table(COLUMNS, rows, COLUMNS[1:-1]), rest) if waits else None
+
+
+def _waits_of(check: CheckResult) -> Sequence[LockWait]:
+    return getattr(check.workloads.get(LOCK_WORKLOAD), "lock_waits", ())
+
+
+def _longest_first(wait: LockWait) -> tuple[bool, int]:
+    return wait.outcome is not WaitOutcome.NOT_SEEN, -(wait.wait_ms or 0)
+
+
+def _row(wait: LockWait) -> list[str]:
+    subject = [f"{wait.fault} at {wait.at_s:.1f} s", str(wait.shard)]
+    parts = wait.parts
+    if wait.wait_ms is None or parts is None:
+        is_kept = wait.outcome is WaitOutcome.KEPT
+        note = "the holder resumed before its lease was seen to end" if is_kept else "nobody was seen to get the lock"
+        return [*subject, "none" if is_kept else "unknown", "", "", "", "", note]
+    notes = [f"leader {', '.join(wait.elections)}" if wait.elections else "same leader"]
+    if wait.late_write_refused:
+        notes.append("the late write was refused")
+    ttl = f"{_seconds(parts.ttl_ms)} of {wait.lease_ms / 1000:g} s"
+    others = map(_seconds, (parts.election_ms, parts.lock_delay_ms, parts.other_ms))
+    return [*subject, _seconds(wait.wait_ms), ttl, *others, "; ".join(notes)]
+
+
+def _seconds(milliseconds: int) -> str:
+    return f"{milliseconds / 1000:.2f} s"

@@ -1,0 +1,163 @@
+"""The holders that a timeline kills or pauses, and the clients that wait for their locks.
+
+A random holder may have no lock when a fault is due, and its lock may have no waiter. Each entry therefore gets a
+holder process that does nothing but keep its locks. When the entry is due, the observer asks for each of those locks,
+and then injects the fault. `checks/waits.py` measures the wait from the history.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+import msgspec
+
+from tenfold.chaos.nemesis.entry import KILL_HOLDER, Entry
+from tenfold.chaos.nemesis.faults.clients import ClientFault
+from tenfold.chaos.nemesis.faults.holders import LOCK_ROLE
+from tenfold.chaos.selftest.services.lock.clients.names import Resource, probe_resources
+from tenfold.chaos.selftest.services.lock.clients.probes import STEP_S, WAIT_MS, WORK_S, Actor
+from tenfold.chaos.selftest.services.lock.clients.turns import LockClients
+from tenfold.chaos.selftest.services.lock.holds import LONG_TTL_MS
+from tenfold.chaos.selftest.workloads.generic.clients import run_together, start_task
+from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext
+from tenfold.chaos.selftest.workloads.generic.workers import Worker, WorkerPool
+from tenfold.client.lock.arguments import LockOptions
+from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.ring.ring import shard_of
+
+DEFAULT_TTL_MS = 2000
+SHARDS_MAX = 12
+"""An entry without a target has a lock in each of the first so many shards."""
+WRITE_EVERY_S = 0.5
+
+
+class Assignment(msgspec.Struct, frozen=True):
+    """The locks that the holder of one entry keeps."""
+
+    resources: list[Resource]
+    ttl_ms: int
+    delay_ms: int
+
+
+def assign_locks(entry: Entry, position: int, context: WorkloadContext, ttl_ms: int | None) -> Assignment:
+    """Choose the locks of an entry. A target only selects the shard, because the checker needs names of its own."""
+    shards = list(range(1, min(context.shards, SHARDS_MAX) + 1))
+    if entry.target:
+        shards = [shard_of(entry.target.removeprefix(LOCK_ROLE).encode(), context.shards)]
+    resources = [probe_resources(context.seed, f"entry{position}", shard, context.shards)[0] for shard in shards]
+    return Assignment(resources, ttl_ms or DEFAULT_TTL_MS, round(1000 * (entry.amount_s or 0)))
+
+
+async def keep_locks(clients: LockClients, assignment: Assignment, report_ready: Callable[[], None]) -> None:
+    """In a holder process, keep the locks until `clients` are stopped. Call `report_ready` once all were granted."""
+    not_granted = set(assignment.resources)
+
+    async def keep(resource: Resource) -> None:
+        while not await clients.wait_for_stop(STEP_S):
+            holder = Actor.of(clients, assignment.ttl_ms)
+            if not await holder.acquire(resource, LockOptions(delay_ms=assignment.delay_ms)):
+                continue
+            if not_granted == {resource}:
+                report_ready()
+            not_granted.discard(resource)
+            await _write_until_lost(clients, holder)
+            await holder.leave()
+
+    await run_together(map(keep, assignment.resources))
+
+
+async def _write_until_lost(clients: LockClients, holder: Actor) -> None:
+    """The last write follows the loss, like that of a program that was paused after it had checked its lock."""
+    while True:
+        is_lost = not holder.held.remaining_s
+        await holder.write_both()
+        if is_lost or await clients.wait_for_stop(WRITE_EVERY_S):
+            return
+
+
+class TimedHolder:
+    """The holder process of the entry at `position`. `observer` waits for its locks, and `pool` records its faults."""
+
+    def __init__(
+        self,
+        entry: Entry,
+        position: int,
+        assignment: Assignment,
+        observer: LockClients,
+        pool: WorkerPool,
+        start_process: Callable[[Assignment], Awaitable[Worker]],
+    ) -> None:
+        self._assignment = assignment
+        self._entry = entry
+        self._position = position
+        self._observer = observer
+        self._pool = pool
+        self._start_process = start_process
+        self._worker: Worker | None = None  # None from a kill until the next process has its locks
+        self._waiters: dict[Resource, asyncio.Task[None]] = {}
+        self._tasks: list[asyncio.Task[None]] = []
+
+    async def start(self) -> None:
+        """Start a process, and wait until it has its locks. Raises RecoveryError."""
+        worker = await self._start_process(self._assignment)
+        self._pool.reserved_workers.append(worker)
+        await worker.wait_until_ready()
+        self._worker = worker
+
+    async def hit(self, for_s: float) -> None:
+        """Inject the fault, and return when a pause is over. Raises a TenfoldError if there is no holder to hit."""
+        worker = self._worker
+        if worker is None:
+            raise TenfoldError(Code.UNAVAILABLE, "the holder that was killed before had not been replaced yet")
+        for resource in self._assignment.resources:
+            if resource not in self._waiters or self._waiters[resource].done():
+                self._waiters[resource] = start_task(self._wait_for_lock(resource), "next holder")
+                self._tasks.append(self._waiters[resource])
+        if self._entry.kind == KILL_HOLDER:
+            self._worker = None
+            await self._pool.end_worker(worker, ClientFault.KILL, self._position)
+            if self._entry.every_s is not None:
+                self._tasks.append(start_task(self._replace(), "replacement"))
+            return
+        resume = self._pool.inject_into(worker, ClientFault.PAUSE, Worker.pause, entry=self._position)
+        try:
+            await asyncio.sleep(for_s)
+        finally:
+            resume()
+
+    async def _wait_for_lock(self, resource: Resource) -> None:
+        """Ask for the lock until it is granted, and write under it. After the stop, ask only once more."""
+        wait_ms = self._assignment.ttl_ms + self._assignment.delay_ms + WAIT_MS
+        is_last = False
+        while not is_last:
+            is_last = self._observer.stopping.is_set()
+            waiter = Actor.of(self._observer, LONG_TTL_MS)
+            if await waiter.take(resource, wait_ms=wait_ms):
+                await waiter.write_both()
+                await self._observer.wait_for_stop(WORK_S)
+                await waiter.leave()
+                return
+            await asyncio.sleep(STEP_S)
+
+    async def _replace(self) -> None:
+        """Start the next process once the locks have passed on. An earlier start would slow down the wait."""
+        await self._observer.wait_for_stop(self._entry.for_s or 0.0)
+        await asyncio.gather(*self._waiters.values())
+        if not self._observer.stopping.is_set():
+            await self.start()
+
+    async def run(self) -> None:
+        """Return once the workload has stopped, the process has exited, and the waiters have had the locks."""
+        try:
+            await self._observer.stopping.wait()
+            if self._worker is not None:
+                self._worker.ask_to_exit()
+        except asyncio.CancelledError:
+            for task in self._tasks:
+                task.cancel()
+            raise
+        await run_together(self._tasks)
+        if self._worker is not None:  # It may be a replacement that was starting.
+            self._worker.ask_to_exit()
+            await self._worker.wait_or_kill()
