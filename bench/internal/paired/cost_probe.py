@@ -1,7 +1,11 @@
-"""Measures the CPU time of each core service's requests: `python -P cost_probe.py DIRECTORY TRANSPORT SECONDS PID...`.
+"""Measures the CPU time of each core service's requests: `python -P cost_probe.py DIRECTORY TRANSPORT PID...`.
 
-Like probe.py, it is run by the checkout under test, uses only the released API, and prints its samples as JSON. The
-PIDs are the nodes. Their time includes what they do when idle, which is small beside a steady stream of requests.
+Like probe.py, it is run by the checkout under test, and uses only the released API. The PIDs are the nodes. Their time
+includes what they do when idle, which is small beside a steady stream of requests.
+
+The probe sends requests only in its *turns*, so that several probes can alternate. It prints a line when it is ready.
+Each line of its input, `CASE SECONDS`, starts a turn with that index of `CASES`. After the turn, it prints the case's
+samples so far as JSON.
 """
 
 from __future__ import annotations
@@ -13,6 +17,7 @@ import random
 import sys
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import NamedTuple
 
 from tenfold.client.client import Client
@@ -85,7 +90,7 @@ CASES = (
 def _read_clocks(pids: Sequence[int]) -> dict[str, float]:
     # This is Linux's `clock_getcpuclockid`, which Python lacks. The times in /proc have steps of 10 ms.
     nodes_s = sum(time.clock_gettime(~pid << 3 | 2) for pid in pids)
-    return {"client": time.process_time(), "nodes": nodes_s, "elapsed": time.perf_counter()}
+    return {"client": time.process_time(), "nodes": nodes_s}
 
 
 def _name_for(value: bytes) -> str:
@@ -102,37 +107,60 @@ async def _store_everywhere(client: Client, value: bytes) -> None:
     await client.blob.put(name, "read", value)
 
 
-async def _measure_case(
-    client: Client, case: Case, value: bytes, seconds: float, pids: Sequence[int]
-) -> dict[str, float]:
-    """Return how far each clock advances for one request."""
-    request, name = REQUESTS[case.request], _name_for(value)
-    for _ in range(WARM_UP_REQUESTS):
-        await request(client, name, value)
-    before = _read_clocks(pids)
-    count = 0
-    while not count or (
-        time.perf_counter() < before["elapsed"] + seconds and count * len(value) < BYTES_PER_SAMPLE_MAX
-    ):
-        await asyncio.gather(*(request(client, name, value) for _ in range(case.callers)))
-        count += case.callers
-    return {quantity: (now - before[quantity]) / count for quantity, now in _read_clocks(pids).items()}
+class CaseMeter:
+    """Sends the requests of one case, and measures from its own creation to the end of its latest turn.
+
+    The nodes' time between the turns counts, because they do some of a request's work after they have answered it.
+    """
+
+    def __init__(self, client: Client, case: Case, value: bytes, pids: Sequence[int]) -> None:
+        self._send = partial(REQUESTS[case.request], client, _name_for(value), value)
+        self._callers = case.callers
+        self._requests_max = BYTES_PER_SAMPLE_MAX // len(value)
+        self._pids = pids
+        self._requests = 0
+        self._elapsed_s = 0.0
+        self._clocks_before = _read_clocks(pids)
+        self._costs: dict[str, float] = {}
+
+    async def take_turn(self, seconds: float) -> dict[str, float]:
+        """Send requests for `seconds`, and return how far each clock has advanced for one request."""
+        if self._requests >= self._requests_max:
+            return self._costs
+        started_at = time.perf_counter()
+        while True:
+            await asyncio.gather(*(self._send() for _ in range(self._callers)))
+            self._requests += self._callers
+            if time.perf_counter() >= started_at + seconds or self._requests >= self._requests_max:
+                break
+        self._elapsed_s += time.perf_counter() - started_at
+        totals = {quantity: now - self._clocks_before[quantity] for quantity, now in _read_clocks(self._pids).items()}
+        totals["elapsed"] = self._elapsed_s
+        self._costs = {quantity: total / self._requests for quantity, total in totals.items()}
+        return self._costs
 
 
-async def measure(directory: str, transport: str, seconds: float, pids: Sequence[int]) -> dict[str, list[float]]:
-    """Measure every case against a new cluster, whose variables are in the environment."""
+async def serve_turns(directory: str, transport: str, pids: Sequence[int]) -> None:
+    """Take the turns that the input asks for, against a new cluster whose variables are in the environment."""
     values = {size: random.Random(length).randbytes(length) for size, length in SIZES.items()}
     token = os.environ.pop("TENFOLD_TOKEN")  # A client with a token uses gRPC, as if it were on another host.
-    samples: dict[str, list[float]] = {}
+    meters: dict[Case, CaseMeter] = {}
     async with Client(token=token) if transport == "grpc" else Client.from_directory(directory) as client:
         await client.stream.create("written")
         for value in values.values():
             await _store_everywhere(client, value)
-        for case in CASES:
-            costs = await _measure_case(client, case, values[case.size], seconds, pids)
-            samples |= {case.figure(transport, quantity): [cost_s] for quantity, cost_s in costs.items()}
-    return samples
+        print("ready", flush=True)
+        while line := await asyncio.to_thread(sys.stdin.readline):
+            index, seconds = line.split()
+            case = CASES[int(index)]
+            if case not in meters:
+                value = values[case.size]
+                for _ in range(WARM_UP_REQUESTS):
+                    await REQUESTS[case.request](client, _name_for(value), value)
+                meters[case] = CaseMeter(client, case, value, pids)
+            costs = await meters[case].take_turn(float(seconds))
+            print(json.dumps({case.figure(transport, name): [cost_s] for name, cost_s in costs.items()}), flush=True)
 
 
 if __name__ == "__main__":
-    print(json.dumps(asyncio.run(measure(sys.argv[1], sys.argv[2], float(sys.argv[3]), [*map(int, sys.argv[4:])]))))
+    asyncio.run(serve_turns(sys.argv[1], sys.argv[2], [*map(int, sys.argv[3:])]))

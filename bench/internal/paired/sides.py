@@ -26,6 +26,7 @@ from typing import NamedTuple
 from tenfold.bench.harness.peers import etcd
 from tenfold.bench.harness.peers.servers import HOST, ServerGroup, enter_temporary_directory
 from tenfold.bench.internal.paired import cost_probe, probe
+from tenfold.bench.internal.paired.cost_turns import CostProbe, alternate, start_probe
 from tenfold.bench.internal.paired.probe import Samples
 from tenfold.client.cli.output import note
 from tenfold.cluster.local.free_ports import free_ports, is_free
@@ -62,16 +63,18 @@ class Side:
     python: str
     checkout: Path
 
-    async def run(self, *arguments: str, variables: Mapping[str, str] | None = None) -> str:
-        """Run the side's Python with `arguments`, and return its output. Raises RuntimeError if it fails.
+    def environment(self, variables: Mapping[str, str] | None) -> dict[str, str]:
+        """Return the environment of a process that imports Tenfold from the side's checkout.
 
-        The process imports Tenfold from the side's checkout. It inherits no AWS_ or TENFOLD_ variable, and `variables`
-        are added to its environment.
+        It has `variables`, and inherits no AWS_ or TENFOLD_ variable.
         """
-        environment = {name: value for name, value in os.environ.items() if not name.startswith(("AWS_", "TENFOLD_"))}
-        environment |= {"PYTHONPATH": str(self.checkout), "AWS_EC2_METADATA_DISABLED": "true", **(variables or {})}
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith(("AWS_", "TENFOLD_"))}
+        return inherited | {"PYTHONPATH": str(self.checkout), "AWS_EC2_METADATA_DISABLED": "true", **(variables or {})}
+
+    async def run(self, *arguments: str, variables: Mapping[str, str] | None = None) -> str:
+        """Run the side's Python with `arguments`, and return its output. Raises RuntimeError if it fails."""
         process = await asyncio.create_subprocess_exec(
-            self.python, "-P", *arguments, env=environment, stdin=DEVNULL, stdout=PIPE, stderr=PIPE
+            self.python, "-P", *arguments, env=self.environment(variables), stdin=DEVNULL, stdout=PIPE, stderr=PIPE
         )
         stdout, stderr = await process.communicate()
         if process.returncode:
@@ -162,8 +165,11 @@ class PairedRun:
             note(f"bench: {title}, round {number + 1} of {self._rounds}")
             ordered_turns = reversed(turns) if number % 2 else turns
             for name, measure in ordered_turns:
-                for figure, values in (await measure()).items():
-                    self.results[name][figure] += values
+                self._add(name, await measure())
+
+    def _add(self, name: str, samples: Samples) -> None:
+        for figure, values in samples.items():
+            self.results[name][figure] += values
 
     async def start_up(self) -> None:
         """Measure `tenfold up`, a short command and the pytest fixture."""
@@ -223,8 +229,15 @@ class PairedRun:
     async def costs(self) -> None:
         """Measure the CPU time of each core service's small and large requests, over gRPC and over Unix sockets."""
         for transport in cost_probe.TRANSPORTS:
-            turns = [Turn(side.name, partial(_measure_costs, side, transport, self._seconds)) for side in self._sides]
-            await self._take_turns(f"costs over {transport}", turns)
+            for number in range(self._rounds):
+                note(f"bench: costs over {transport}, round {number + 1} of {self._rounds}")
+                await self._measure_costs(transport, self._sides[::-1] if number % 2 else self._sides)
+
+    async def _measure_costs(self, transport: str, sides: Sequence[Side]) -> None:
+        async with AsyncExitStack() as stack:
+            probes = [await stack.enter_async_context(_run_cost_probe(side, transport)) for side in sides]
+            for name, samples in (await alternate(probes, float(self._seconds))).items():
+                self._add(name, samples)
 
     async def search(self, example: str) -> None:
         """Measure a whole `chaos explore` of an example. All sides explore the files of this installation."""
@@ -255,16 +268,17 @@ async def _measure_first_request(side: Side, protocol: str) -> Samples:
         return await side.probe("first", protocol, variables=variables)
 
 
-async def _measure_costs(side: Side, transport: str, seconds: str) -> Samples:
+@asynccontextmanager
+async def _run_cost_probe(side: Side, transport: str) -> AsyncIterator[CostProbe]:
     """Run cost_probe.py against a new cluster, so that no round pays for the data of an earlier one."""
     async with side.cluster(nodes=3) as (directory, _):
         cluster = LocalCluster.at(directory)
         pids = [str(process.pid) for process in cluster.launcher.processes(cluster.nodes).values()]
         token = await side.run("-m", "tenfold", "token", "--dir", directory)
         variables = cluster.env() | {"TENFOLD_ADDRESS": cluster.addresses["n1"], "TENFOLD_TOKEN": token.strip()}
-        output = await side.run(cost_probe.__file__, directory, transport, seconds, *pids, variables=variables)
-    samples: Samples = json.loads(output)
-    return samples
+        command = (side.python, "-P", cost_probe.__file__, directory, transport, *pids)
+        async with start_probe(side.name, command, side.environment(variables)) as running:
+            yield running
 
 
 async def _measure_fixture(side: Side) -> Samples:
