@@ -12,14 +12,14 @@ before a resend, the shard refuses that or queues it anew. Either answer ends th
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import cache, partial
 from itertools import pairwise
 from typing import NamedTuple
 
 from tenfold.chaos.selftest.checkers.excuses import SECOND_NS, Excuses
-from tenfold.chaos.selftest.checkers.leaders import FEED_DELAY_MS_MAX, ShardOutages, lag_intervals
-from tenfold.chaos.selftest.history import NEVER_NS, History, Operation
+from tenfold.chaos.selftest.checkers.leaders import FEED_DELAY_MS_MAX, Interval, ShardOutages, lag_intervals
+from tenfold.chaos.selftest.history import NEVER_NS, Event, History, Operation
 from tenfold.chaos.selftest.services.lock.checks.evidence import Evidence
 from tenfold.chaos.selftest.services.lock.checks.killed_holders import holder_process_of
 from tenfold.chaos.selftest.services.lock.holds import RESEND, HolderChange, Invariant
@@ -40,72 +40,97 @@ class Grant(NamedTuple):
     proved_ns: int
 
 
+class _Patience:
+    """Decides whether a delay is too long, after taking out the shard's outages and the clients' own lag."""
+
+    def __init__(self, history: History) -> None:
+        self._outages = ShardOutages(history)
+        self._lags_of = cache(partial(lag_intervals, history))
+
+    def is_exceeded(self, shard: int, delay: Interval, limit_ms: float, holder: str | None = None) -> bool:
+        """The observer's lag always counts, because it records the proofs. That of `holder` counts too."""
+        excess_ms = (delay.end_ns - delay.start_ns) / 1e6 - limit_ms
+        if excess_ms <= 0:  # This is the usual case, and looking for an explanation is slow.
+            return False
+        lags = [*self._lags_of(None), *self._lags_of(holder)]
+        return excess_ms > self._outages.explained_ms(shard, delay.start_ns, delay.end_ns, lags)
+
+
 def check_notifications(evidence: Evidence, history: History) -> None:
     """Report grants and feed events that reached a healthy client late."""
-    if not any(event.f == "leads" for event in history.watch):
-        return
-    grant_limit_ms = GRANT_DELAY_MS_MAX if evidence.is_strict else FEED_DELAY_MS_MAX
-    outages = ShardOutages(history)
-    lags_of = cache(partial(lag_intervals, history))
-    excuses = Excuses(history, RECONNECT_NS)
+    has_observed_leaders = any(event.f == "leads" for event in history.watch)
+    if has_observed_leaders:
+        patience = _Patience(history)
+        _check_waiters(evidence, patience, Excuses(history, RECONNECT_NS))
+        _check_feed(evidence, patience, history.feed)
 
-    def is_late(shard: int, committed_ns: int, received_ns: int, limit_ms: float, holder: str | None = None) -> bool:
-        excess_ms = (received_ns - committed_ns) / 1e6 - limit_ms
-        if excess_ms <= 0:
-            return False
-        return excess_ms > outages.explained_ms(shard, committed_ns, received_ns, [*lags_of(None), *lags_of(holder)])
 
+def _check_waiters(evidence: Evidence, patience: _Patience, excuses: Excuses) -> None:
+    """Report each silence that was too long, unless a fault of the waiter's own process explains it."""
+    limit_ms = GRANT_DELAY_MS_MAX if evidence.is_strict else FEED_DELAY_MS_MAX
     for grant in _find_grants(evidence):
         call = grant.call
-        # The call for a group returns only with its last grant.
+        # Neither shows when the waiter learned of the grant: the call for a group returns only with its last one.
         if call.completed is None or evidence.is_part_of_group(call):
             continue
         holder = holder_process_of(call)
-        for start_ns, end_ns in _silences(evidence, grant):
-            if not is_late(call.shard or 0, start_ns, end_ns, grant_limit_ms, holder):
+        for silence in _silences(evidence, grant):
+            if not patience.is_exceeded(call.shard or 0, silence, limit_ms, holder):
                 continue
-            delay_ms = (end_ns - start_ns) / 1e6
+            delay_ms = (silence.end_ns - silence.start_ns) / 1e6
             text = f"lease {call.lock_request.lease:x} kept waiting for {delay_ms:.0f} ms after it was granted the lock"
-            if not excuses.with_all_lag.has_worker_fault(holder, start_ns, call.done_ns):
+            # A process recovers from its fault later on a lagging host. The second test allows for all of that lag.
+            is_excused = excuses.has_worker_fault(holder, silence.start_ns, call.done_ns)
+            may_be_excused = excuses.with_all_lag.has_worker_fault(holder, silence.start_ns, call.done_ns)
+            if not may_be_excused:
                 evidence.report(Invariant.NOTICE, call.key, text, call)
-            elif not excuses.has_worker_fault(holder, start_ns, call.done_ns):
+            elif not is_excused:
                 evidence.report_undecided(Invariant.NOTICE, f"{call.key}: {text}")
 
-    last_events_ns: dict[int | None, int] = {}  # by shard
-    for event in history.feed:
+
+def _check_feed(evidence: Evidence, patience: _Patience, feed: Sequence[Event]) -> None:
+    """Report each change that the feed delivered too long after a reply had shown that it was committed."""
+    previous_event_ns: dict[int, int] = {}  # by shard
+    for event in feed:
         if event.f == "gap" or event.lock is None:
             continue
-        committed_ns = evidence.committed_by_ns(event.shard or 0, event.lock.index)
+        shard = event.shard or 0
+        committed_ns = evidence.committed_by_ns(shard, event.lock.index)
         # A slow observer falls behind although the feed keeps delivering. Only strict timing counts that backlog.
-        due_ns = committed_ns if evidence.is_strict else max(committed_ns, last_events_ns.get(event.shard, 0))
-        last_events_ns[event.shard] = event.time
-        if is_late(event.shard or 0, due_ns, event.time, FEED_DELAY_MS_MAX):
+        due_ns = committed_ns if evidence.is_strict else max(committed_ns, previous_event_ns.get(shard, 0))
+        previous_event_ns[shard] = event.time
+        if patience.is_exceeded(shard, Interval(due_ns, event.time), FEED_DELAY_MS_MAX):
             text = f"the change feed reported index {event.lock.index} {(event.time - committed_ns) / 1e6:.0f} ms late"
             evidence.report(Invariant.NOTICE, event.key or "", text)
 
 
-def _silences(evidence: Evidence, grant: Grant) -> list[tuple[int, int]]:
-    """Return the start and the end of each silence, until the waiter knows of the grant or that it has expired."""
+def _silences(evidence: Evidence, grant: Grant) -> list[Interval]:
+    """Divide the time from the proof of a grant until the waiter was informed, at each answer that it got meanwhile."""
     resends = [resend for resend in _resends_of(evidence, grant.call) if resend.done_ns >= grant.proved_ns]
+    informed_ns = _find_informed_ns(evidence, grant, resends)
+    # A reply that the client could rely on must end the call, so only a slow one starts a new silence.
+    answers_ns = sorted(
+        resend.done_ns
+        for resend in resends
+        if _was_answered_after(resend, grant.log_index) and _was_too_slow_to_rely_on(evidence, resend)
+        if resend.done_ns < informed_ns
+    )
+    return [Interval(*ends_ns) for ends_ns in pairwise([grant.proved_ns, *answers_ns, informed_ns])]
+
+
+def _find_informed_ns(evidence: Evidence, grant: Grant, resends: Sequence[Operation]) -> int:
+    """Return when the waiter's call ended, or when an earlier answer to a resend showed that the grant had expired."""
     end_index = _end_index(evidence, grant)
     expiry_reports_ns = [
         resend.done_ns
         for resend in resends
         if resend.error == "UNKNOWN_LEASE" or _was_answered_after(resend, end_index)
     ]
-    informed_ns = min([grant.call.done_ns, *expiry_reports_ns])
-    # A reply that the client could rely on must end the call, so only a slow one starts a new silence.
-    slow_replies_ns = [
-        resend.done_ns
-        for resend in resends
-        if _was_answered_after(resend, grant.log_index) and _was_too_slow_to_rely_on(evidence, resend)
-    ]
-    answers_ns = sorted(reply_ns for reply_ns in slow_replies_ns if reply_ns < informed_ns)
-    return list(pairwise([grant.proved_ns, *answers_ns, informed_ns]))
+    return min([grant.call.done_ns, *expiry_reports_ns])
 
 
 def _end_index(evidence: Evidence, grant: Grant) -> int:
-    """Return the log index at which the feed shows that a grant was over, or NEVER_NS.
+    """Return the log index at which the feed shows that a grant was over, or NEVER_NS, which is above every index.
 
     The feed names a lock's oldest holder. Once it has named this grant, any other holder means that the grant is over.
     """
