@@ -1,7 +1,7 @@
 """Find the node that has a role, so that a fault can aim at what a program uses instead of at a node's name.
 
     primary       runs the Postgres primary
-    leader        leads the most shards
+    leader        leads the most shards, and not only the metadata shard
     key:NAME      leads the shard of this key of the key-value store
     lock:NAME     leads the shard of this lock, whether or not it is held
     redis:0       leads the shard of this durable Redis database
@@ -18,11 +18,12 @@ import asyncio
 import json
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
 from tenfold.cluster.errors import Code, TenfoldError, invalid, not_found
 from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX
+from tenfold.cluster.types import META_SHARD
 
 if TYPE_CHECKING:  # Every command that takes a node imports this module, so the slow imports come late.
     from tenfold.client.client import Client
@@ -53,7 +54,7 @@ def is_role(target: str) -> bool:
 async def find_node(cluster: ClusterHandle, role: str) -> str:
     """Return the node that has a role now. Raises a TenfoldError that says why none has."""
     if role == LEADER:
-        return _most_common((await cluster.leaders()).values(), "a shard")
+        return _most_common(leaders_with_data(await cluster.leaders()), "a shard")
     from tenfold.client.clusters import create_client
 
     async with create_client(cluster, principal=PRINCIPAL) as client:
@@ -63,6 +64,12 @@ async def find_node(cluster: ClusterHandle, role: str) -> str:
         shards = await SHARD_FINDERS[kind](client, name)
     leaders = await cluster.leaders()
     return _most_common((leaders[shard] for shard in shards if shard in leaders), f"a shard of {role}")
+
+
+def leaders_with_data(leaders: Mapping[int, str]) -> list[str]:
+    """Return the leader of each shard. A node that leads no data shard is left out, unless no other leads one."""
+    with_data = {node for shard, node in leaders.items() if shard != META_SHARD}
+    return [node for node in leaders.values() if node in with_data or not with_data]
 
 
 def _most_common(leaders: Iterable[str], subject: str) -> str:

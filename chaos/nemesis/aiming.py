@@ -15,7 +15,7 @@ from tenfold.chaos.nemesis.catalog import NODE_FAULTS
 from tenfold.chaos.nemesis.entry import Entry, NodeChoice
 from tenfold.chaos.nemesis.fault import NodeFault
 from tenfold.chaos.nemesis.target import Target
-from tenfold.client.node_roles import ROLE_FORMS, is_role
+from tenfold.client.node_roles import ROLE_FORMS, is_role, leaders_with_data
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.faults.parameters import ValueType
 from tenfold.cluster.ring.zones import ZONE_PREFIX
@@ -89,14 +89,15 @@ class NodeChooser:
         """Choose a node that is neither among a fault's peers nor already chosen.
 
         `busiest` is the node with the most connections from the program. Without any, it means the same as `leader`:
-        the node that leads the most shards. A random node is the last resort.
+        the node that leads the most shards, and not only the metadata shard. A random node is the last resort.
         """
         preferences: list[str] = []
         if choice == NodeChoice.BUSIEST and self._find_busiest is not None:
             preferences = await self._find_busiest()
         if choice in (NodeChoice.BUSIEST, NodeChoice.LEADER) and not preferences:
             leaders = await self._target.leaders()
-            preferences = [node for node, _ in Counter(leaders.values()).most_common()]
+            preferences = [node for node, _ in Counter(leaders_with_data(leaders)).most_common()]
+            preferences += leaders.values()
         excluded = self._target.expand([*peers, *chosen])
         if len(excluded) == len(self._target.nodes):
             if chosen:

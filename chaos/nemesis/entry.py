@@ -19,7 +19,7 @@ class NodeChoice(StrEnum):
 
     RANDOM = "random"
     LEADER = "leader"
-    """The node that leads the most shards."""
+    """The node that leads the most shards, and not only the metadata shard."""
     BUSIEST = "busiest"
     """The node to which the user's commands have the most TCP connections. Without any, it is the leader."""
 

@@ -128,14 +128,16 @@ def choose_victim(
     """Return the node for a planned fault, or None if no node can be spared now.
 
     A fault that aims at a leader picks the leader of a random shard, so the busiest leader is the likeliest victim.
-    If no leader can be spared, it picks among the other nodes. `leaders` has the leading node of each shard, and `down`
-    has the nodes that are already unavailable.
+    It prefers one with a replica of a data shard. If no leader can be spared, it picks among the other nodes.
+    `leaders` has the leading node of each shard, and `down` has the nodes that are already unavailable.
     """
     nodes = sorted({node for nodes in replica_sets.values() for node in nodes})
     spare_nodes = [node for node in nodes if node not in down and keeps_majorities(replica_sets, {*down, node})]
     if not spare_nodes:
         return None
     spare_leaders = [leader for _, leader in sorted(leaders.items()) if leader in spare_nodes]
+    with_data = {node for shard, nodes in replica_sets.items() if shard != META_SHARD for node in nodes}
+    spare_leaders = [leader for leader in spare_leaders if leader in with_data] or spare_leaders
     candidates = spare_leaders if planned.target == "leader" and spare_leaders else spare_nodes
     return candidates[int(planned.victim_draw * len(candidates))]
 
