@@ -19,7 +19,7 @@ from google.protobuf.message import Message
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.periodic import until_due
-from tenfold.cluster.ports import ChannelBroken, StorageFailed
+from tenfold.cluster.telemetry.logged_errors import error_fields
 from tenfold.node.engines.database.database import Execute
 from tenfold.node.engines.database.machine import SqlMachine
 from tenfold.node.engines.reset.hook import ResetHook
@@ -95,10 +95,8 @@ def log_and_skip_errors(event: str, **fields: object) -> Iterator[None]:
     """Log an exception as `event` and continue after the block. Use it for a step that the next round repeats."""
     try:
         yield
-    except (TenfoldError, ChannelBroken, StorageFailed, OSError) as error:
-        log.warning(event, **fields, error=repr(error))
-    except Exception as bug:
-        log.warning(event, **fields, error=repr(bug), exc_info=bug)
+    except Exception as error:
+        log.warning(event, **fields, **error_fields(error))
 
 
 def query_local_replica(replica: Replica, engine: str, query: Message) -> bytes:

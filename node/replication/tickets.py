@@ -14,9 +14,11 @@ import asyncio
 from collections.abc import Mapping, Set
 from typing import Protocol, TypeVar
 
+import structlog
 from google.protobuf.message import Message
 
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.telemetry.logged_errors import error_fields
 from tenfold.node.replication.state_machine.applier import Outcome
 from tenfold.node.replication.state_machine.interface import Answer, Command, Query
 from tenfold.proto.gen import entry_pb2
@@ -26,6 +28,8 @@ OK = int(Code.OK)  # A plain integer, because looking up an enum member for ever
 # Estimates of what a request and each of its fencing tokens add to an entry, besides the body and the lock's name.
 REQUEST_OVERHEAD_BYTES = 64
 FENCE_OVERHEAD_BYTES = 16
+
+log = structlog.get_logger("replica")
 
 
 class Latch:
@@ -141,6 +145,8 @@ class Read(Ticket):
         except TenfoldError as error:
             self.fail(error.code, error.message)
         except (Exception, asyncio.CancelledError) as error:
+            if isinstance(error, Exception):
+                log.error("a query failed", service=self.service, **error_fields(error))
             self.fail(Code.INTERNAL, f"{self.service}: {type(error).__name__}: {error}")
 
     def expire(self) -> None:

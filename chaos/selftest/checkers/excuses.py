@@ -52,9 +52,18 @@ class Excuses:
             deadline_ns += max(0, lag.end_ns - max(lag.start_ns, start_ns))
         return min(deadline_ns, start_ns + duration_ns + self._lag_allowed_ns)
 
-    def has_fault(self, first_ns: int, last_ns: int) -> bool:
-        """Return whether any fault affected a node or a worker process within the interval."""
-        return bool(self._during(first_ns, last_ns))
+    @cached_property
+    def _faulty_nodes(self) -> set[str]:
+        """The targets that are nodes. Their steps without an effect, such as the wait for a repair, prolong a fault."""
+        return {period.target for period, _ in self._periods if period.step.effects}
+
+    def has_any_node_fault(self, first_ns: int, last_ns: int) -> bool:
+        """Return whether any fault affected a node within the interval."""
+        return any(period.target in self._faulty_nodes for period in self._during(first_ns, last_ns))
+
+    def has_any_worker_fault(self, first_ns: int, last_ns: int) -> bool:
+        """Return whether any fault affected a worker process within the interval."""
+        return any(period.target not in self._faulty_nodes for period in self._during(first_ns, last_ns))
 
     def has_node_fault(self, effects: Effect, first_ns: int, last_ns: int, node: str | None = None) -> bool:
         """Return whether a fault with any of these effects hit `node`, by default any node, within the interval."""

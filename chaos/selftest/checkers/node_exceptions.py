@@ -1,20 +1,28 @@
 """The guarantee `nodes-clean`: no node logs an unexpected exception.
 
-An injected error is always expected, and so is an error of storage on a node whose files a fault has damaged. During a
-fault and shortly after it, a node may also log *silence*, such as a timeout or a broken connection, and a *refusal*,
-which is any other of Tenfold's own errors. Apart from all faults, a refusal is a bug. Silence then leaves the guarantee
-undecided, because a busy host or a departing client causes it too. Any other exception is a bug at any time.
+An exception is expected only if a fault could have caused it. Tenfold's own errors are told apart by their code:
+
+injected  is always expected
+damage    an error of storage is expected on a node whose files a fault has damaged, and INTERNAL then on every node
+silence   a timeout, a broken connection or the code of an outage is expected during a node's fault and shortly after
+          it, and a broken connection also after a client's. At other times it leaves the guarantee undecided, because a
+          busy host or a departing client causes it too.
+refusal   an answer that depends on the data, such as VERSION_MISMATCH, is expected when silence is, because two
+          leaders may then do the same work. At other times it is a bug.
+
+Anything else is a bug at any time, and that includes an invalid request. The logs of 0.10.0 and earlier have no codes.
+The class of an error then stands for its code, and a class that several codes share counts as silence.
 
 The guarantee rests on these events of the process `CLUSTER`:
 
-exception  `node` has logged the traceback in `value`, under the message in `note`
+exception  `node` has logged the traceback in `value`, under the message in `note`; `error` is its code, if known
 log-read   `ok` if the log of `node` was read to its end, and `info` if the logs are out of reach
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import NamedTuple
 
 from tenfold.chaos.base.report.clock import shown_s
@@ -25,13 +33,16 @@ from tenfold.chaos.selftest.checkers.excuses import SECOND_NS, Excuses
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
 from tenfold.chaos.selftest.checkers.result import Witness
 from tenfold.chaos.selftest.history import Event, History
+from tenfold.cluster.errors import KINDS, Code, NameNotFound, NotFound, TenfoldError
+from tenfold.cluster.telemetry.logged_errors import is_error_of_bug
 
 EXCEPTION = "exception"
 LOG_READ = "log-read"
 
 NODES_CLEAN = Guarantee(
     "nodes-clean",
-    "No node logs an unexpected exception. An injected error is expected, and during a fault so is a failed request.",
+    "No node logs an unexpected exception. An injected error is expected, and during a node's fault so is a valid "
+    "request that fails.",
     "The log of a node is read from the start of the run to its end.",
     advice="use a cluster on this host, whose logs can be read",
     bug="background-work-raises",
@@ -39,13 +50,22 @@ NODES_CLEAN = Guarantee(
 )
 
 INJECTED_TYPES = re.compile(r"(.*\.)?(DiskFull|Dropped|KeyboardInterrupt)")
-SILENCE_TYPES = re.compile(
-    r"(.*\.)?(ChannelBroken|LeadershipLost|TimeoutError|CancelledError"
-    r"|\w*Connection(Reset|Refused|Aborted)?Error|BrokenPipeError|IncompleteReadError|ExecuteBatchError"
-    r"|TenfoldError|Overloaded|Unreachable|DeadlinePassed|UnknownOutcome|DeadlineExceeded|Unavailable)"
+BROKEN_CONNECTION_TYPES = re.compile(
+    r"(.*\.)?(CancelledError|\w*Connection(Reset|Refused|Aborted)?Error|BrokenPipeError|IncompleteReadError"
+    r"|ExecuteBatchError)"
 )
-"""A plain TenfoldError is among them, because a traceback does not show whether its code is that of an election."""
-REFUSAL_TYPES = re.compile(r"tenfold\.cluster\.errors\.\w+")
+SILENCE_TYPES = re.compile(rf"{BROKEN_CONNECTION_TYPES.pattern}|(.*\.)?(ChannelBroken|LeadershipLost|TimeoutError)")
+OWN_TYPES = re.compile(r"tenfold\.cluster\.errors\.\w+|(.*\.)?(TenfoldError|SilentHolders|TooFewNodes)")
+CODE_BY_CLASS = {kind.__name__: code for code, kind in KINDS.items()} | {
+    NotFound.__name__: Code.CONDITION_FAILED,
+    NameNotFound.__name__: Code.INVALID_ARGUMENT,
+}
+SILENCE_CODES = frozenset(code for code in Code if Code.NOT_LEADER <= code < Code.INTERNAL) | {
+    Code.MAP_CHANGED,
+    Code.TRANSACTION_CONFLICT,
+    Code.TRANSACTION_ABORTED,
+}
+"""The codes of an outage, and those of the contention that a slow node causes."""
 DAMAGE_TYPES = re.compile(r"(.*\.)?(StorageFailed|\w*Damaged\w*|FileNotFoundError|CorruptError)")
 MESSAGE_CHARACTERS_MAX = 120
 FAULT_GRACE_NS = 10 * SECOND_NS
@@ -60,6 +80,15 @@ _OWN_FRAME = re.compile(r'File ".*tenfold/((?:node|client|cluster)/[^"]+)", line
 _SERVICE_IN_PATH = re.compile(r"(?:node/(?:engines|protocols|services)|client)/(\w+)")
 
 
+class Causes(NamedTuple):
+    """The faults that could have caused an exception."""
+
+    has_node_fault: bool
+    """A node sends requests to every shard, so the fault may be that of any node."""
+    has_client_fault: bool
+    damaged_nodes: Collection[str]
+
+
 class Raised(NamedTuple):
     """An exception, as a traceback shows it."""
 
@@ -70,28 +99,42 @@ class Raised(NamedTuple):
     """The innermost line of Tenfold's code, or ""."""
     packages: tuple[str, ...]
     """The engines, protocols and clients on the stack, from the innermost outwards."""
+    code: Code | None
+    """The code of a TenfoldError, if it is known."""
 
     @property
     def is_silence(self) -> bool:
-        return bool(SILENCE_TYPES.fullmatch(self.type))
+        if self.code is not None:
+            return self.code in SILENCE_CODES
+        return bool(SILENCE_TYPES.fullmatch(self.type) or OWN_TYPES.fullmatch(self.type))
 
     @property
     def is_failed_request(self) -> bool:
-        return self.is_silence or bool(REFUSAL_TYPES.fullmatch(self.type))
+        """Whether it is silence or a refusal."""
+        return self.is_silence if self.code is None else not is_error_of_bug(self.code, self.type, self.traceback)
 
-    def is_expected(self, *, is_during_fault: bool, has_damaged_files: bool) -> bool:
+    def is_expected(self, node: str, causes: Causes) -> bool:
         if self.is_failed_request:
-            return is_during_fault
-        return bool(INJECTED_TYPES.fullmatch(self.type) or (has_damaged_files and DAMAGE_TYPES.fullmatch(self.type)))
+            has_lost_client = causes.has_client_fault and bool(BROKEN_CONNECTION_TYPES.fullmatch(self.type))
+            return causes.has_node_fault or has_lost_client
+        if self.code is Code.INTERNAL:
+            return bool(causes.damaged_nodes)
+        is_damage = node in causes.damaged_nodes and DAMAGE_TYPES.fullmatch(self.type)
+        return bool(is_damage or INJECTED_TYPES.fullmatch(self.type))
 
     def describe(self, node: str, log_message: str | None) -> str:
         location = f" at {self.location}" if self.location else ""
         context = f', as "{log_message}"' if log_message else ""
-        return f"{node} logged an unexpected {self.summary}{location}{context}"
+        code = f" ({self.code.name})" if self.code else ""
+        return f"{node} logged an unexpected {self.summary}{code}{location}{context}"
 
 
-def parse_tracebacks(text: str) -> Iterator[Raised]:
-    """Yield the exceptions in a text: the last of each chain, and each member of a group."""
+def parse_tracebacks(text: str, code_name: str | None = None) -> Iterator[Raised]:
+    """Yield the exceptions in a text: the last of each chain, and each member of a group.
+
+    `code_name` is the code that was logged with the text, if that is the traceback of one TenfoldError.
+    """
+    logged_code = Code.__members__.get(code_name or "")
     text = _GROUP_MARGIN.sub("", text)
     for match in _TRACEBACK.finditer(text):
         if _CHAINED.match(text, match.end()):
@@ -104,6 +147,7 @@ def parse_tracebacks(text: str) -> Iterator[Raised]:
             summary=shorten(match["type"] + match["message"], MESSAGE_CHARACTERS_MAX),
             location=":".join(frames[0]) if frames else "",
             packages=tuple(packages),
+            code=logged_code or CODE_BY_CLASS.get(match["type"].removeprefix(f"{TenfoldError.__module__}.")),
         )
 
 
@@ -118,16 +162,13 @@ def check_exceptions(history: History, service_of: Callable[[str], str]) -> tupl
     witnesses: dict[tuple[str, str], Witness] = {}
     undecided: dict[tuple[str, str], str] = {}
     for event in sorted(events, key=_logged_ns):
-        # An exception without a time can have been logged at any moment of the run.
-        is_during_fault = excuses.has_fault(event.occurred_ns or 0, event.occurred_ns or event.time)
-        for raised in parse_tracebacks(event.value or ""):
-            if raised.is_expected(
-                is_during_fault=is_during_fault, has_damaged_files=_has_damaged_files(history, event)
-            ):
+        causes = _find_causes(history, excuses, event)
+        for raised in parse_tracebacks(event.value or "", event.error):
+            if raised.is_expected(event.node or "", causes):
                 continue
             witness = _witness(event, raised, service=next(filter(None, map(service_of, raised.packages)), ""))
             if raised.is_silence:
-                question = f"{witness.text}; no fault was active, but a busy host can cause this too"
+                question = f"{witness.text}; no node had a fault, but a busy host can cause this too"
                 undecided.setdefault((raised.type, raised.location), question)
             else:
                 witnesses.setdefault((raised.type, raised.location), witness)
@@ -159,14 +200,25 @@ def _witness(event: Event, raised: Raised, service: str) -> Witness:
     return Witness(text, guarantee=NODES_CLEAN.name, service=service, seen_ns=seen_ns)
 
 
-def _has_damaged_files(history: History, exception: Event) -> bool:
-    """Return whether a fault had begun to damage the node's files. It may record its damage only after the restart."""
-    began_ns = 0
+def _find_causes(history: History, excuses: Excuses, exception: Event) -> Causes:
+    # An exception without a time can have been logged at any moment of the run.
+    first_ns, last_ns = exception.occurred_ns or 0, exception.occurred_ns or exception.time
+    return Causes(
+        has_node_fault=excuses.has_any_node_fault(first_ns, last_ns),
+        has_client_fault=excuses.has_any_worker_fault(first_ns, last_ns),
+        damaged_nodes=_find_damaged_nodes(history, last_ns),
+    )
+
+
+def _find_damaged_nodes(history: History, time_ns: int) -> set[str]:
+    """Return the nodes whose files a fault had begun to damage. It may record its damage only after the restart."""
+    damaged = set()
+    began_ns: dict[str, int] = {}
     for event in history.faults:
-        if event.node != exception.node:
+        if event.node is None:
             continue
         if event.type == "invoke" and step_named(event.f).noun:
-            began_ns = event.time
-        if has_effect(event.f, Effect.DAMAGES_FILES):
-            return began_ns <= _logged_ns(exception)
-    return False
+            began_ns[event.node] = event.time
+        if has_effect(event.f, Effect.DAMAGES_FILES) and began_ns.get(event.node, 0) <= time_ns:
+            damaged.add(event.node)
+    return damaged

@@ -16,6 +16,7 @@ import msgspec
 from tenfold.chaos.selftest.checkers.cluster import CRASHED
 from tenfold.chaos.selftest.checkers.node_exceptions import EXCEPTION, LOG_READ, Raised, parse_tracebacks
 from tenfold.chaos.selftest.history import CLUSTER, Recorder
+from tenfold.cluster.errors import Code
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.local.node_log import LogReader
@@ -31,6 +32,7 @@ class _LogLine(msgspec.Struct):
     event: str = ""
     error: object = ""
     exception: str = ""
+    code: object = None
     timestamp: datetime | None = None
 
 
@@ -60,16 +62,16 @@ def find_crashes(log: bytes) -> Iterator[tuple[str, datetime | None]]:
 
 
 def _find_exceptions(log: bytes) -> Iterator[tuple[_LogLine, Raised]]:
-    """Yield the first exception of each type from each line of code.
+    """Yield the first exception of each type and error code from each line of code.
 
     A failed request is yielded once in every second, because a fault may explain the first but not a later one.
     """
-    seen: set[tuple[str, str, int]] = set()
+    seen: set[tuple[str, Code | None, str, int]] = set()
     for line in _parse_log(log):
-        for raised in parse_tracebacks(line.exception):
+        for raised in parse_tracebacks(line.exception, str(line.code)):
             second = int(line.timestamp.timestamp()) if line.timestamp and raised.is_failed_request else 0
-            if (raised.type, raised.location, second) not in seen:
-                seen.add((raised.type, raised.location, second))
+            if (raised.type, raised.code, raised.location, second) not in seen:
+                seen.add((raised.type, raised.code, raised.location, second))
                 yield line, raised
 
 
@@ -120,7 +122,8 @@ class NodeLogs:
             record(CLUSTER, "fail", CRASHED, node=node, note=f"{node} crashed: {error}", occurred_ns=at_ns)
         for line, raised in _find_exceptions(log):
             at_ns = self._time_in_run_ns(line.timestamp)
-            record(CLUSTER, "info", EXCEPTION, node=node, value=raised.traceback, note=line.event, occurred_ns=at_ns)
+            facts = {"value": raised.traceback, "note": line.event, "error": raised.code.name if raised.code else None}
+            record(CLUSTER, "info", EXCEPTION, node=node, occurred_ns=at_ns, **facts)
 
     def _time_in_run_ns(self, timestamp: datetime | None) -> int:
         """Return 0 if the time is unknown."""

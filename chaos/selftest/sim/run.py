@@ -34,7 +34,7 @@ from tenfold.chaos.nemesis.faults.clients import FAULTS_OF_CLIENTS
 from tenfold.chaos.nemesis.schedules.timeline import Timeline
 from tenfold.chaos.selftest.bugs.patch import patched
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, GuaranteeResult
-from tenfold.chaos.selftest.checkers.node_exceptions import parse_tracebacks
+from tenfold.chaos.selftest.checkers.node_exceptions import Causes, parse_tracebacks
 from tenfold.chaos.selftest.checkers.replicas import find_disagreements
 from tenfold.chaos.selftest.checkers.timeline import TimedFault, find_timed_faults
 from tenfold.chaos.selftest.overlaps import withdraw_overlapping
@@ -80,6 +80,7 @@ from tenfold.chaos.selftest.sim.workloads.sequences import INTENSITY, SimulatedS
 from tenfold.chaos.selftest.workloads.registry import is_workload_file
 from tenfold.chaos.selftest.workloads.user.evidence import Evidence
 from tenfold.chaos.selftest.workloads.user.modules import share_refused_modules
+from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.formats.counts import format_count
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology
@@ -336,14 +337,17 @@ class Run:
         if self._main_task is not None:
             self._main_task.cancel()
 
-    def _note_exception(self, node: str, event: str, stack_trace: str) -> None:
+    def _note_exception(self, node: str, event: str, error: BaseException) -> None:
         """Keep an unexpected exception that a node has logged. The run goes on, to show its consequences."""
         host = self.cluster.hosts.get(node)
         if host is None or host.process is not PROCESS.get():  # A killed process only unwinds its tasks.
             return
-        for raised in parse_tracebacks(stack_trace):
-            # The simulator does not record when its own kinds of fault end, so any time counts as that of a fault.
-            if not raised.is_expected(is_during_fault=True, has_damaged_files=host.damaged_incarnation is not None):
+        # The simulator does not record when its own kinds of fault end, so any time counts as that of a fault.
+        damaged = {name for name, other in self.cluster.hosts.items() if other.damaged_incarnation is not None}
+        causes = Causes(has_node_fault=True, has_client_fault=True, damaged_nodes=damaged)
+        code = error.code.name if isinstance(error, TenfoldError) else None
+        for raised in parse_tracebacks("".join(traceback.format_exception(error)), code):
+            if not raised.is_expected(node, causes):
                 text = f"{raised.describe(node, event)} (first seen at {self.loop.now:.2f} s)"
                 self._exceptions.setdefault((raised.type, raised.location), Failure(FailureKind.NODE_EXCEPTION, text))
 

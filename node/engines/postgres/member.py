@@ -29,6 +29,7 @@ import structlog
 
 from tenfold.client.kv.results import KvValue
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.telemetry.logged_errors import error_fields
 from tenfold.node.engines.postgres import election, timing
 from tenfold.node.engines.postgres.election import Promise, State
 from tenfold.node.engines.postgres.errors import TOO_MANY_CONNECTIONS, ServerError
@@ -509,7 +510,8 @@ class Member:
             except Exception as error:  # whatever went wrong, the primary must not open without this commit
                 if str(error) != last_error:
                     last_error = str(error)
-                    log.warning("cannot commit the first record of the term", term=term, error=last_error)
+                    fields = error_fields(error, ServerError)
+                    log.warning("cannot commit the first record of the term", term=term, **fields)
                 await asyncio.sleep(timing.RETRY_S)
             else:
                 self._phase = Phase.ESTABLISHED

@@ -32,11 +32,13 @@ from functools import partial
 from itertools import count
 
 import msgspec
+import structlog
 
 from tenfold.client.client import Client
 from tenfold.client.core.http import encode_json
 from tenfold.client.search import ATTACHMENT_PREFIX, INDEX_DELETED, AttachmentState, Search
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.telemetry.logged_errors import error_fields
 from tenfold.node.engines.features import FEATURE_SOURCE_GENERATIONS
 from tenfold.node.engines.host import EngineHost
 from tenfold.node.engines.search.sources.base import BATCH_SIZE, Change, Source, SourceMissing
@@ -55,6 +57,8 @@ VERSIONS_PER_GENERATION = 1 << 40
 """Exceeds every offset of a topic and every version of an item in a table."""
 DROPPED_SOURCE_ID = "dropped"
 """The `source_id` of an index whose versions may come from a source that no longer exists. It equals no identity."""
+
+log = structlog.get_logger("search")
 
 
 async def sync_index(host: EngineHost, index: str) -> None:
@@ -103,6 +107,8 @@ class _SyncAttempt:
         try:
             await self._copy_changes(source)
         except Exception as error:  # whatever a source raises is shown to the user
+            if not isinstance(error, TenfoldError | SourceMissing | ValueError):  # The user's data can cause these.
+                log.warning("cannot sync an index", index=self.index, **error_fields(error))
             await self._record_failure(error)
         finally:  # the next attempt opens a new source
             await source.close()

@@ -25,6 +25,7 @@ import structlog
 from tenfold.cluster.periodic import until_due, wait_until_due
 from tenfold.cluster.ports import ReadView
 from tenfold.cluster.telemetry.deliveries import BacklogKind
+from tenfold.cluster.telemetry.logged_errors import error_fields
 from tenfold.node.engines.database.machine import SqlMachine
 from tenfold.node.engines.host import HostNode
 from tenfold.node.engines.two_phase_commit.backlogs import Backlogs
@@ -229,7 +230,7 @@ async def _clean_up(
             case Kind.OPEN_TRANSACTIONS:
                 await getattr(client, cleanup.service).sweep(shard)
     except Exception as error:
-        log.warning("cleanup failed", shard=shard, error=str(error))
+        log.warning("cleanup failed", shard=shard, **error_fields(error))
         if cleanup.kind is Kind.INTENT and backlogs is not None:
             backlogs.note_failure(BacklogKind.TRANSACTIONS, shard, cleanup.primary, error)
 

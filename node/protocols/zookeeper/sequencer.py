@@ -16,6 +16,7 @@ import structlog
 from tenfold.client.txn import Transactions
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import KIB, MIB
+from tenfold.cluster.telemetry.logged_errors import error_fields
 from tenfold.node.engines.zookeeper import TREE_KEY
 from tenfold.node.engines.zookeeper.model import WRITES, Error, poll_key
 from tenfold.node.protocols.zookeeper.watches import Watcher, Watches
@@ -97,7 +98,7 @@ class Sequencer:
         try:
             await self._exchange(batch, is_write=is_write)
         except Exception as error:
-            log.warning("requests failed", error=repr(error), exc_info=not isinstance(error, TenfoldError))
+            log.warning("requests failed", **error_fields(error))
             # A sender's later requests must not overtake those whose outcome is unknown.
             senders = {pending.sender for pending in batch}
             for pending in (*batch, *self._writes, *self._reads):

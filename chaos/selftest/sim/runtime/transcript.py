@@ -12,7 +12,6 @@ from __future__ import annotations
 import re
 import struct
 import sys
-import traceback
 from collections import deque
 from collections.abc import Callable
 
@@ -35,7 +34,7 @@ class Transcript:
     def __init__(self, now: Callable[[], float]) -> None:
         self.tail: deque[str] = deque(maxlen=TAIL_LINES)
         self.messages = 0
-        self.on_exception: Callable[[str, str, str], None] = lambda host, event, traceback: None
+        self.on_exception: Callable[[str, str, BaseException], None] = lambda host, event, error: None
         self._now = now
         self._hash = xxhash.xxh3_128()
 
@@ -80,6 +79,6 @@ class Transcript:
             details += f" {error!r}"
         raised = sys.exception() if error is True else error
         if process and isinstance(raised, BaseException):
-            self.on_exception(process.host, event, "".join(traceback.format_exception(raised)))
+            self.on_exception(process.host, event, raised)
         self.note(process.host if process else "-", event, details)
         raise structlog.DropEvent

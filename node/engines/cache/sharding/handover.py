@@ -16,6 +16,7 @@ from collections.abc import Callable
 import structlog
 from msgspec import msgpack
 
+from tenfold.cluster.telemetry.logged_errors import error_fields
 from tenfold.node.engines.cache.environment import DEADLINE_S, MAINTENANCE_INTERVAL_S, Environment
 from tenfold.node.engines.cache.errors import RedisError
 from tenfold.node.engines.cache.machine import FEATURE_HANDOVER_PARTS
@@ -111,7 +112,9 @@ class Handover:
             try:
                 cursor = state.import_page(await self._call_while_heard(node, args))
             except Exception as error:
-                log.warning("handover of volatile keys failed", shard=shard, node=node, error=repr(error))
+                log.warning(
+                    "handover of volatile keys failed", shard=shard, node=node, **error_fields(error, RedisError)
+                )
                 if cursor:  # Some pages have arrived from this node.
                     state.abort_import()
                 return 0

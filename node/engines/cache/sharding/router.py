@@ -22,10 +22,12 @@ from collections.abc import Awaitable, Callable, Container, Iterable, MutableSeq
 from functools import partial
 from itertools import chain
 
+import structlog
 from xxhash import xxh3_64_intdigest
 
 from tenfold.client.cache.settings import MEMCACHED_DATABASE
 from tenfold.cluster.ring.ring import BRACE, shard_of
+from tenfold.cluster.telemetry.logged_errors import error_fields
 from tenfold.node.engines.cache.commands.sort import reads_unnamed_keys
 from tenfold.node.engines.cache.commands.spec import Command
 from tenfold.node.engines.cache.commands.table import PUBLIC, TABLE
@@ -51,6 +53,8 @@ UNLIMITED_READ_AHEAD = 1 << 30
 Route = ShardState | PeerLink
 """Where a shard's commands go: to its state on this node, or over the link to its leader."""
 ShardWait = Callable[[int], Awaitable[None]]
+
+log = structlog.get_logger("redis")
 
 
 class SetBatch(RoutedCommand):
@@ -487,6 +491,7 @@ class Router:
                 try:
                     await store.preload(key, self._env.slices)
                 except Exception as failure:  # Only this command fails, and the queue goes on.
+                    log.warning("cannot read a stored value", shard=shard, db=db, **error_fields(failure, RedisError))
                     loader = self._parked[shard].pop(0)
                     loader.set_reply(encode(RedisError(f"ERR the stored value cannot be read: {failure!r}"), RESP2))
                     break

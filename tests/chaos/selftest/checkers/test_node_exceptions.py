@@ -22,9 +22,9 @@ def plain(error, path="node/engines/blob/repair.py"):
     return f'Traceback (most recent call last):\n  File "/lib/tenfold/{path}", line 7, in f\n    g()\n{error}\n'
 
 
-def logged(error, after_s=5):
+def logged(error, after_s=5, **fields):
     """Return a line of a log, whose time `check_log` fills in."""
-    return json.dumps({"event": "work failed", "exception": plain(error), "timestamp": f"<{after_s}>"}) + "\n"
+    return json.dumps({"event": "work failed", "exception": plain(error), "timestamp": f"<{after_s}>"} | fields) + "\n"
 
 
 def with_times(text):
@@ -85,7 +85,7 @@ def test_a_missing_file_is_expected_only_on_a_damaged_node(tmp_path, fault, node
     [
         ("TimeoutError", "undecided"),
         ("tenfold.cluster.errors.Unreachable: no leader", "undecided"),
-        ("tenfold.cluster.errors.InvalidArgument: the key is empty", "violated"),
+        ("tenfold.cluster.errors.VersionMismatch: found 3", "violated"),
         ("tenfold.cluster.ports.DiskFull: No space left on device (fault 1)", "held"),
     ],
 )
@@ -95,6 +95,44 @@ def test_a_fault_explains_no_request_that_fails_long_after_it(tmp_path, error, r
     assert row.result == result
     assert result == "held" or re.search(r"first seen at 6\d\d\.", row.evidence)
     assert bool(check.violations) == (result == "violated")
+
+
+@pytest.mark.parametrize(
+    ("kind", "code", "after_kill", "after_dead_holder"),
+    [
+        ("UnknownOutcome", "INTERNAL", "violated", "violated"),
+        ("InvalidArgument", None, "violated", "violated"),
+        ("NameNotFound", "INVALID_ARGUMENT", "held", "violated"),
+        ("TenfoldError", "CONDITION_FAILED", "held", "violated"),
+        ("TenfoldError", "NOT_LEADER", "held", "undecided"),
+        ("UnknownOutcome", "UNKNOWN_OUTCOME", "held", "undecided"),
+        ("TenfoldError", None, "held", "undecided"),
+    ],
+)
+def test_an_error_is_judged_by_its_code_and_by_the_faults_of_nodes(tmp_path, kind, code, after_kill, after_dead_holder):
+    text = logged(f"tenfold.cluster.errors.{kind}: failed", code=code)
+    assert result_of(tmp_path / "node", text, "kill", "n2") == after_kill
+    assert result_of(tmp_path / "holder", text, "kill-holder", "holder-1") == after_dead_holder
+
+
+def result_of(folder, text, fault, target):
+    folder.mkdir()
+    return next(row.result for row in check_log(folder, text, fault, target).guarantees if row.name == "nodes-clean")
+
+
+def test_an_outage_does_not_hide_a_bug_from_the_same_line(tmp_path):
+    lines = (logged("tenfold.cluster.errors.UnknownOutcome: x", code=code) for code in ("UNKNOWN_OUTCOME", "INTERNAL"))
+    (violation,) = check_log(tmp_path, "".join(lines)).violations
+    assert "UnknownOutcome: x (INTERNAL)" in violation
+
+
+def test_a_dead_client_explains_a_broken_connection(tmp_path):
+    assert result_of(tmp_path / "run", logged("ConnectionResetError"), "kill-holder", "holder-1") == "held"
+
+
+def test_the_damaged_files_of_another_node_explain_an_internal_error(tmp_path):
+    text = logged("tenfold.cluster.errors.UnknownOutcome: failed", code="INTERNAL")
+    assert result_of(tmp_path / "run", text, "corrupt", "n2") == "held"
 
 
 def test_the_service_that_raised_gets_the_violation(tmp_path):

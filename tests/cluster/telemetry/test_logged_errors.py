@@ -1,0 +1,64 @@
+"""A node logs an outage as one line, and a bug with its traceback."""
+
+import ast
+import re
+from pathlib import Path
+
+import pytest
+
+import tenfold.node
+from tenfold.cluster.errors import Code, TenfoldError, invalid, not_found
+from tenfold.cluster.ports import ChannelBroken
+from tenfold.cluster.telemetry.logged_errors import add_error_code, error_fields
+
+NODE = Path(tenfold.node.__file__).parent
+CAUSED_BY_INPUT = {"cannot describe a request", "cannot parse request", "rebuilding the index"}
+"""The messages of handlers for libraries that raise anything for a malformed request or a damaged file."""
+
+
+@pytest.mark.parametrize(
+    ("error", "has_traceback"),
+    [
+        (KeyError(1), True),
+        (TenfoldError(Code.INTERNAL), True),
+        (invalid("key", "is empty"), True),
+        (invalid("op", "kind 9 is unknown to this node"), False),
+        (not_found("no such table", Code.INVALID_ARGUMENT), False),
+        (TenfoldError(Code.NOT_LEADER), False),
+        (TenfoldError(Code.VERSION_MISMATCH), False),
+        (ChannelBroken("reset"), False),
+        (TimeoutError(), False),
+        (ValueError("named by the handler"), False),
+    ],
+)
+def test_only_a_bug_has_a_traceback(error, has_traceback):
+    assert ("exc_info" in error_fields(error, ValueError)) is has_traceback
+
+
+def test_a_traceback_is_logged_with_its_code():
+    assert add_error_code(None, "error", {"exc_info": TenfoldError(Code.INTERNAL)})["code"] == "INTERNAL"
+    assert "code" not in add_error_code(None, "error", {"exc_info": KeyError()})
+    try:
+        raise TenfoldError(Code.NOT_LEADER)
+    except TenfoldError:
+        assert add_error_code(None, "error", {"exc_info": True})["code"] == "NOT_LEADER"
+
+
+def hides_traceback(handler):
+    if not {"Exception", "BaseException"} & {getattr(part, "id", "") for part in ast.walk(handler.type)}:
+        return False
+    source = ast.unparse(handler)
+    return "log." in source and not any(
+        sign in source for sign in ("exc_info", "log.exception", "error_fields", *CAUSED_BY_INPUT)
+    )
+
+
+@pytest.mark.long
+def test_no_handler_of_every_exception_logs_it_without_a_traceback():
+    assert not [
+        f"{path.relative_to(NODE)}:{part.lineno}"
+        for path in NODE.rglob("*.py")
+        if re.search("except .*Exception", source := path.read_text())
+        for part in ast.walk(ast.parse(source))
+        if isinstance(part, ast.ExceptHandler) and hides_traceback(part)
+    ]
