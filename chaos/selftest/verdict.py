@@ -11,7 +11,7 @@ rolling restarts caused no errors.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
@@ -48,7 +48,7 @@ from tenfold.chaos.selftest.checkers.timeline import (
     find_timed_faults,
     timeline_start_ns,
 )
-from tenfold.chaos.selftest.history import ABORTED_BY_CALLER, Header, History, HistoryError
+from tenfold.chaos.selftest.history import ABORTED_BY_CALLER, Header, History, HistoryError, Operation
 from tenfold.chaos.selftest.overlaps import withdraw_overlapping
 from tenfold.chaos.selftest.scenarios.findings import add_scenario_findings
 from tenfold.chaos.selftest.sequences.findings import add_sequence_findings
@@ -142,7 +142,7 @@ def _check_whole_run(history: History, path: Path) -> CheckResult:
     entries = entries_of(history)
     timeline = find_timed_faults(history, entries)
     undecided += describe_ineffective(entries, timeline).values()
-    undecided += unexplained_errors(history)
+    undecided += unexplained_errors(history, _direct_requests(history.header))
     undecided += unmet_requirements(
         check.guarantees, history.header.options.get("require", ()), workload_names(history.header)
     )
@@ -160,6 +160,15 @@ def _check_whole_run(history: History, path: Path) -> CheckResult:
         faults_not_run=list(not_run),
         ended_early=bool(recovery_problems(history)),
     )
+
+
+def _direct_requests(header: Header) -> Callable[[Operation], bool]:
+    """Return the function that says whether an operation of any of the run's workloads is a direct request."""
+    names = workload_names(header)
+    specs = {name: load_spec(name) for name in names}
+    if len(names) == 1:
+        return specs[names[0]].is_direct
+    return lambda operation: operation.workload in specs and specs[operation.workload].is_direct(operation)
 
 
 def has_only_failed_to_recover(check: CheckResult) -> bool:

@@ -73,12 +73,12 @@ CLUSTER_GUARANTEES = {
 
 def add_cluster_findings(check: CheckResult, history: History, service_of: Callable[[str], str]) -> CheckResult:
     """Return the result of the workloads with the guarantees of the cluster, and the situations that arose."""
-    faults = NodeFaults(history)
+    faults = NodeFaults(history, has_metadata=True)
     comparisons = [event for event in history.cluster_events if event.f == COMPARED]
     violations = [_disagreement(event) for event in comparisons if event.type == "fail"]
     violations += _failed_recoveries(history)
     not_compared = [event.note or "" for event in comparisons if event.type == "info"]
-    agreements = sum(event.type == "ok" and event.time > faults.first_ns for event in comparisons)
+    agreements = sum(event.type == "ok" and event.time > faults.first_ns(event.shard) for event in comparisons)
     has_converged = any((event.f, event.type) == (CONVERGED, "ok") for event in history.cluster_events)
     ended_early = recovery_problems(history)
     health = NodeHealth(history)

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import defaultdict
+from collections.abc import Callable
 from itertools import takewhile
 
 from tenfold.chaos.nemesis.catalog import FAULTS
@@ -22,13 +23,17 @@ from tenfold.chaos.nemesis.faults.clock import Clock
 from tenfold.chaos.selftest.checkers.excuses import SECOND_NS, Excuses
 from tenfold.chaos.selftest.checkers.leaders import was_starved
 from tenfold.chaos.selftest.checkers.result import SERVICE_ERRORS
+from tenfold.chaos.selftest.checkers.steady_shards import SteadyShards
 from tenfold.chaos.selftest.history import INTERRUPTED, NEVER_NS, History, Operation
 from tenfold.cluster.errors import Code
 from tenfold.cluster.renamed import standard_fault_name
+from tenfold.cluster.types import META_SHARD
 
 SETTLED_AFTER_NS = 5 * SECOND_NS
 """How long after a node's recovery every service should work again."""
 UNEXPLAINED_ERRORS_MIN = 10
+CHANGES_ROUTES = Effect.CUTS_CLIENTS | Effect.MOVES_REPLICAS
+"""These can affect a client's way to any shard."""
 LATE_ERRORS = frozenset(code.name for code in (Code.DEADLINE_EXCEEDED, Code.DEADLINE_PASSED, Code.NOT_LEADER))
 """The errors of a request that has run out of time. The last is that of a client that has asked only followers."""
 
@@ -75,27 +80,44 @@ def recovery_problems(history: History) -> list[str]:
     return []
 
 
-def unexplained_errors(history: History) -> list[str]:
-    """Return a line for each kind of request that mostly failed, or stopped working, while no node had a fault.
+def unexplained_errors(history: History, is_direct: Callable[[Operation], bool] = lambda operation: False) -> list[str]:
+    """Return a line for each kind of request that mostly failed, or stopped working, although no fault explains that.
 
     A request that fails breaks no safety guarantee, so a service that refused nearly everything would pass its checker.
+
+    A request `is_direct` if the client sends it to its shard's leader, which needs no other data shard. Any other may
+    pass through any node, or need its files or its shards, so a fault of any node excuses it.
     """
     excuses = Excuses(history, SETTLED_AFTER_NS)
+    steady = SteadyShards(history, SETTLED_AFTER_NS)
     requests: dict[str, list[Operation]] = defaultdict(list)
+    judged_during_faults: set[str] = set()
     for operation in history.operations:
-        if excuses.has_node_fault(Effect.DISRUPTS, operation.invoked_ns, operation.done_ns):
+        is_during_fault = excuses.has_node_fault(Effect.DISRUPTS, operation.invoked_ns, operation.done_ns)
+        if is_during_fault and not (is_direct(operation) and _was_spared(operation, excuses, steady)):
             continue
         shard = f" to shard {operation.shard}" if operation.shard else ""
         kind = f"{operation.workload} {operation.f} requests{shard}".strip()
         requests[kind].append(operation)
+        if is_during_fault:
+            judged_during_faults.add(kind)
     lines = []
     for kind, operations in requests.items():
         count = sum(map(_is_service_error, operations)) - _count_hurried_renewals(operations)
         is_mostly_errors = count >= UNEXPLAINED_ERRORS_MIN and 2 * count > len(operations)
         if is_mostly_errors or _ends_in_outage(operations, excuses):
             count = sum(map(_is_service_error, operations))
-            lines.append(f"{count} of {len(operations)} {kind} ended in an error while no node had a fault")
+            when = "that shard had a healthy leader" if kind in judged_during_faults else "no node had a fault"
+            lines.append(f"{count} of {len(operations)} {kind} ended in an error while {when}")
     return [line + _busy_hint(history) for line in lines]
+
+
+def _was_spared(request: Operation, excuses: Excuses, steady: SteadyShards) -> bool:
+    """Return whether the faults of its time were off the path of a direct request, which includes the shard map."""
+    span_ns = (request.invoked_ns, request.done_ns)
+    if request.shard is None or excuses.has_node_fault(CHANGES_ROUTES, *span_ns):
+        return False
+    return steady.was_steady(request.shard, *span_ns) and steady.was_steady(META_SHARD, *span_ns)
 
 
 def _busy_hint(history: History) -> str:

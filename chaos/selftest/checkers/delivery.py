@@ -24,7 +24,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import islice, pairwise
 from pathlib import Path
@@ -117,8 +117,10 @@ def check_delivery(history: History, path: Path, *, knows_shards: bool = True) -
     `path` is the file of the history. It is only named in the result. `knows_shards` is false if a send does not
     record the shard that stores its items.
     """
+    if not knows_shards:
+        history = with_shards_of_sends(history, lambda send: None)
     faults = NodeFaults(history)
-    destroyed = destroyed_shards(history) if knows_shards else set()
+    destroyed = destroyed_shards(history)
     lanes = {
         lane: _check_lane(operations, faults, destroyed)
         for lane, operations in _group_by_lane(history.operations).items()
@@ -145,6 +147,13 @@ def check_delivery(history: History, path: Path, *, knows_shards: bool = True) -
     return replace(
         check, result=result, figures=[("messages accepted", messages), *check.figures], lost_writes=lost_sends
     )
+
+
+def with_shards_of_sends(history: History, find_shard: Callable[[Operation], int | None]) -> History:
+    """Return a history whose sends name the shard that stores their items, instead of the shard of their lane."""
+    replace_fields = msgspec.structs.replace
+    operations = [replace_fields(op, shard=find_shard(op)) if op.f == SEND else op for op in history.operations]
+    return replace_fields(history, operations=operations)
 
 
 def _assess(

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from functools import cached_property
 from operator import attrgetter
 from typing import NamedTuple
@@ -26,9 +26,11 @@ from typing import NamedTuple
 from tenfold.chaos.nemesis.catalog import has_effect
 from tenfold.chaos.nemesis.effects import Effect, Step
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_reported_faults
+from tenfold.chaos.selftest.checkers.injected_faults import Injection, Links
 from tenfold.chaos.selftest.history import History
 
-Links = Sequence[tuple[str, str]]
+PLACED = "placed"
+"""The event in which the simulator, which has no canary, gives the `voters` of a shard at the time of a fault."""
 
 
 class _Observation(NamedTuple):
@@ -49,6 +51,7 @@ class FaultReach:
     def __init__(self, history: History) -> None:
         self._history = history
         self._observations = _read_observations(history)
+        self.knows_replicas = bool(self._observations)
 
     @cached_property
     def shards(self) -> list[int]:
@@ -83,21 +86,22 @@ class FaultReach:
         step = fault.step
         if not step.effects or damages_only_blobs(step):
             return False
-        if shard not in self._observations or step.effects & Effect.MOVES_REPLICAS:
+        if shard is None or shard not in self._observations or step.effects & Effect.MOVES_REPLICAS:
             return True
         replicas = frozenset[str]().union(*self._replicas_around(shard, fault.start_ns, fault.end_ns))
         return _hits(step, fault.target.split(", "), fault.cut_links, replicas)
 
-    def has_hit(self, shard: int, time_ns: int, step: Step, nodes: Collection[str], links: Links = ()) -> bool:
-        """Return whether a step that was injected into `nodes` at that time certainly hit a replica of a shard."""
-        if damages_only_blobs(step):
+    def has_hit(self, fault: Injection, shard: int | None) -> bool:
+        """Return whether a fault certainly hit a replica of a shard when it was injected."""
+        if damages_only_blobs(fault.step):
             return False
-        if shard not in self._observations:
+        if shard is None or shard not in self._observations or not (fault.nodes or fault.links):
             return True
-        return _hits(step, nodes, links, frozenset.intersection(*self._replicas_around(shard, time_ns, time_ns)))
+        observations = self._replicas_around(shard, fault.event.time, fault.event.time)
+        return _hits(fault.step, fault.nodes, fault.links, frozenset.intersection(*observations))
 
     def _replicas_around(self, shard: int, first_ns: int, last_ns: int) -> list[frozenset[str]]:
-        """Return the observations within an interval. Without one at either end, add the nearest beyond that end."""
+        """Return the observations within an interval. Without one at an end, add the nearest beyond that end."""
         observations = self._observations[shard]
         first = bisect_right(observations, first_ns, key=attrgetter("time_ns")) - 1
         last = bisect_left(observations, last_ns, key=attrgetter("time_ns"))

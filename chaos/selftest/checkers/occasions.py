@@ -1,45 +1,93 @@
-"""Counts the occasions that most workloads share: operations before, during and after the faults that hit a node.
+"""Counts the occasions that most workloads share: operations before, during and after the faults that hit their data.
 
-Only a fault that stops a node, cuts it off or destroys its files counts. A delay or a clock jump puts no data at risk.
+An operation counts only for a fault that hit a replica of its shard; see `fault_reach.py`. For one that names no shard,
+such as a transaction, any data shard will do. By default, only a fault that stops a node, cuts it off or destroys its
+files counts, because a delay or a clock jump puts no data at risk.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterable
 
 from tenfold.chaos.base.report.markup import format_count
-from tenfold.chaos.nemesis.catalog import has_effect, step_named
 from tenfold.chaos.nemesis.effects import Effect
-from tenfold.chaos.selftest.checkers.injected_faults import injected_faults
+from tenfold.chaos.selftest.checkers.fault_reach import FaultReach, damages_only_blobs
+from tenfold.chaos.selftest.checkers.injected_faults import Injection, find_injections
 from tenfold.chaos.selftest.history import NEVER_NS, History, Operation
+from tenfold.cluster.types import META_SHARD
 
 ADD_KILLS = "add --faults kill, or raise --duration"
 """The advice for a guarantee that needs such a fault."""
 
 RISKS = Effect.TAKES_DOWN | Effect.STOPS_CLEANLY | Effect.LOSES_DATA
+ANY_EFFECT = ~Effect.NONE
+BLOB_SERVICE = "blob"
 
 
 class NodeFaults:
-    """The faults of a history that put data at risk. As a string, it reads like `4 kills and 1 pause`."""
+    """The faults of a history that hit data. As a string, it reads like `4 kills and 1 pause`.
 
-    def __init__(self, history: History) -> None:
-        self._events = [event for event in injected_faults(history.faults) if has_effect(event.f, RISKS)]
-        self.first_ns = self._events[0].time if self._events else NEVER_NS
-        self.last_ns = self._events[-1].time if self._events else -1
+    They have any of the `effects`. With `has_blob_files`, damage to the files of blobs hits the data of every shard.
+    With `has_metadata`, the metadata shard counts as data even if no operation uses it.
+    """
+
+    def __init__(
+        self, history: History, effects: Effect = RISKS, *, has_blob_files: bool = False, has_metadata: bool = False
+    ) -> None:
+        self._reach = FaultReach(history)
+        self._has_blob_files = has_blob_files
+        self._candidates = [fault for fault in find_injections(history.faults) if fault.step.effects & effects]
+        has_metadata |= any(operation.shard == META_SHARD for operation in history.operations)
+        shards: list[int | None] = [shard for shard in self._reach.shards if shard != META_SHARD or has_metadata]
+        self._hits = [fault for fault in self._candidates if any(self._has_hit(fault, one) for one in shards or [None])]
+        self._times_ns: dict[int | None, list[int]] = {None: [fault.event.time for fault in self._hits]}
 
     def __str__(self) -> str:
-        counts = Counter(step_named(event.f).noun for event in self._events)
+        counts = Counter(fault.step.noun for fault in self._hits)
         *others, last = [format_count(count, noun) for noun, count in counts.items()] or ["no fault"]
         return f"{', '.join(others)} and {last}" if others else last
 
     def __len__(self) -> int:
-        return len(self._events)
+        return len(self._hits)
+
+    def _has_hit(self, fault: Injection, shard: int | None) -> bool:
+        return self._has_blob_files if damages_only_blobs(fault.step) else self._reach.has_hit(fault, shard)
+
+    def times_ns(self, shard: int | None) -> list[int]:
+        """Return when faults hit a shard, in order. None stands for any data."""
+        if shard not in self._times_ns:
+            self._times_ns[shard] = [fault.event.time for fault in self._candidates if self._has_hit(fault, shard)]
+        return self._times_ns[shard]
+
+    def first_ns(self, shard: int | None) -> int:
+        return next(iter(self.times_ns(shard)), NEVER_NS)
+
+    def last_ns(self, shard: int | None) -> int:
+        return next(reversed(self.times_ns(shard)), -1)
+
+    def has_hit_between(self, shard: int | None, first_ns: int, end_ns: int) -> bool:
+        """Return whether a fault hit a shard at `first_ns` or later, and before `end_ns`."""
+        times_ns = self.times_ns(shard)
+        return bisect_left(times_ns, first_ns) < bisect_left(times_ns, end_ns)
+
+    def have_spared_data(self, first_ns: int, end_ns: int) -> bool:
+        """Return whether the history shows that no fault hit data in an interval.
+
+        It is for checks that count the faults themselves. Their count stands if the history does not place replicas.
+        """
+        return self._reach.knows_replicas and not self.has_hit_between(None, first_ns, end_ns)
 
     def count_before(self, operations: Iterable[Operation]) -> int:
         """Count the operations that had succeeded before a fault, so that their effect had to survive it."""
-        return sum(operation.type == "ok" and operation.done_ns <= self.last_ns for operation in operations)
+        return sum(op.type == "ok" and op.done_ns <= self.last_ns(op.shard) for op in operations)
 
     def count_after(self, operations: Iterable[Operation]) -> int:
         """Count the operations that succeeded during or after a fault, so that they could have shown its damage."""
-        return sum(operation.type == "ok" and operation.done_ns >= self.first_ns for operation in operations)
+        return sum(op.type == "ok" and op.done_ns >= self.first_ns(op.shard) for op in operations)
+
+
+def faults_of_service(history: History, service: str, effects: Effect = RISKS) -> NodeFaults:
+    """Return the faults that hit the data of a core service."""
+    return NodeFaults(history, effects, has_blob_files=service == BLOB_SERVICE)

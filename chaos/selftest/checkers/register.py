@@ -65,6 +65,7 @@ def check_registers(
     missing_keys: Collection[str] | None = None,
     faults_abort_cas: bool = False,
     destroyed_keys: Collection[str] = (),
+    has_blob_files: bool = False,
 ) -> CheckResult:
     """Check linearizability and durability of every key. Raises HistoryError if it is not a register history.
 
@@ -72,7 +73,8 @@ def check_registers(
     the keys that a cache no longer holds. `faults_abort_cas` allows a service to refuse any compare-and-set during a
     fault or a change of leader, as Redis aborts a transaction whose WATCH it can no longer vouch for.
 
-    `destroyed_keys` are known to have no data left, so that their acknowledged writes are lost.
+    `destroyed_keys` are known to have no data left, so that their acknowledged writes are lost. `has_blob_files` says
+    that values are stored in the files of blobs, so that damage to those is an occasion.
 
     `path` is the file of the history. It is only named in the result.
     """
@@ -87,6 +89,8 @@ def check_registers(
     losses = _describe_losses(lost, wiped, [by_key[key] for key in destroyed_keys])
     witnesses = [*breaking(DURABLE, losses), *order.witnesses]
     unanswered = [f"{operations[0].key}: no final read was answered" for operations in unverified]
+
+    faults = NodeFaults(history, has_blob_files=has_blob_files)
 
     @cache
     def counterexamples() -> list[model.KeyFinding]:
@@ -105,8 +109,8 @@ def check_registers(
         violations=witnesses,
         undecided=[*order.undecided, *unanswered],
         guarantees=[
-            _assess_durability(history, set(durability.unread), witnesses, unanswered),
-            _assess_linearizability(history, witnesses, order.undecided),
+            _assess_durability(history, faults, set(durability.unread), witnesses, unanswered),
+            _assess_linearizability(history, faults, witnesses, order.undecided),
         ],
         proofs=chain(
             _counterexample_sections(counterexamples),
@@ -233,17 +237,18 @@ def _describe_losses(
 
 
 def _assess_durability(
-    history: History, unread: set[str], witnesses: list[Witness], undecided: list[str]
+    history: History, faults: NodeFaults, unread: set[str], witnesses: list[Witness], undecided: list[str]
 ) -> Assessment:
-    faults = NodeFaults(history)
     count = faults.count_before(op for op in model.acknowledged_writes(history.operations) if op.key not in unread)
     return DURABLE.assess(
         count, f"{count:,} writes from before a fault were read back after {faults}", witnesses, undecided
     )
 
 
-def _assess_linearizability(history: History, witnesses: list[Witness], undecided: list[str]) -> Assessment:
-    count = NodeFaults(history).count_after(operation for operation in history.operations if not operation.is_write)
+def _assess_linearizability(
+    history: History, faults: NodeFaults, witnesses: list[Witness], undecided: list[str]
+) -> Assessment:
+    count = faults.count_after(operation for operation in history.operations if not operation.is_write)
     return LINEARIZABLE.assess(count, f"{count:,} reads during and after faults were current", witnesses, undecided)
 
 

@@ -25,10 +25,10 @@ import msgspec
 from tenfold.chaos.base.report.clock import shown_s
 from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.selftest.checkers.guarantees import MOST_TELLING_FIRST, Assessment, GuaranteeResult
-from tenfold.chaos.selftest.checkers.occasions import NodeFaults
+from tenfold.chaos.selftest.checkers.occasions import ANY_EFFECT, faults_of_service
 from tenfold.chaos.selftest.checkers.register import LINEARIZABLE
 from tenfold.chaos.selftest.checkers.result import CheckResult, Witness
-from tenfold.chaos.selftest.history import Event, History, HistoryError, line_of_event
+from tenfold.chaos.selftest.history import NEVER_NS, Event, History, HistoryError, line_of_event
 from tenfold.chaos.selftest.scenarios.recorded_calls import calls_before
 from tenfold.chaos.selftest.scenarios.scenario import InBackground, Scenario
 
@@ -90,8 +90,11 @@ def _merge(scenario: Scenario, probed: Assessment, checked: Assessment | None) -
 def _check_trials(history: History, probe: Scenario) -> Findings:
     events = [event for event in history.probes if event.f == probe.name]
     is_background = isinstance(probe.trigger, InBackground)
-    counted_after_ns = NodeFaults(history).first_ns if is_background else -1
-    trials = sum(event.type == "ok" and event.time > counted_after_ns for event in events)
+    passed = [event for event in events if event.type == "ok"]
+    if is_background:  # Any other trial has had a failover of its own shard.
+        faults = faults_of_service(history, probe.guarantee.service)
+        passed = [event for event in passed if event.time > faults.first_ns(event.shard)]
+    trials = len(passed)
     failures = [event for event in events if event.type == "fail"]
     violations = [_trial_witness(event, history) for event in failures]
     undecided = [event.note or "" for event in events if event.error]
@@ -122,7 +125,8 @@ def _check_journeys(history: History, scenario: Scenario) -> Findings:
     begun = Counter(event.key for event in events if event.type == "invoke")
     ended = Counter(event.key for event in events if event.type != "invoke")
     unfinished = [f"the run ended before the program {name} had checked its results" for name in begun - ended]
-    row = guarantee.assess(checked.total(), evidence, violations, undecided + unfinished)
+    is_spared = faults_of_service(history, guarantee.service, ANY_EFFECT).have_spared_data(0, NEVER_NS)
+    row = guarantee.assess(0 if is_spared else checked.total(), evidence, violations, undecided + unfinished)
     return Findings(row, violations, undecided, lost=0)
 
 

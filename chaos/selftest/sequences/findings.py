@@ -17,9 +17,11 @@ import msgspec
 
 from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
+from tenfold.chaos.selftest.checkers.occasions import ANY_EFFECT, NodeFaults, faults_of_service
 from tenfold.chaos.selftest.checkers.result import CheckResult, Witness
 from tenfold.chaos.selftest.history import Event, History, HistoryError, line_of_event
 from tenfold.chaos.selftest.sequences.guarantee import TRANSPARENT
+from tenfold.chaos.selftest.sequences.replies import reports_loss
 from tenfold.chaos.selftest.sequences.steps import CONTENTS, Comparison, Script
 from tenfold.chaos.selftest.sequences.story import FailedSequence, RecordedStep, find_node_faults
 
@@ -31,19 +33,23 @@ class Findings(NamedTuple):
     undecided: list[str]
     scripts: list[Script]
     """The sequence of each violation."""
+    losses: list[Comparison]
+    """The differing steps that have proved an acknowledged write to be lost."""
 
 
 def add_sequence_findings(check: CheckResult, history: History, guarantees: Iterable[Guarantee]) -> CheckResult:
     """Return a workload's result with the findings of the sequences that check these guarantees."""
     findings = check_sequences(history, guarantees)
     if findings.violations or findings.undecided:
-        check = check.with_findings(findings.violations, findings.undecided, lost=0)
+        lost = len(findings.losses)  # Steps are no operations of the history, so these have not been counted yet.
+        result = msgspec.structs.replace(check.result, acknowledged=check.result.acknowledged + lost)
+        check = replace(check, result=result).with_findings(findings.violations, findings.undecided, lost=lost)
     return replace(check, guarantees=[*check.guarantees, *findings.rows])
 
 
 def check_sequences(history: History, guarantees: Iterable[Guarantee]) -> Findings:
     """Compare the recorded replies. A history of an earlier release has none. Raises HistoryError."""
-    findings = Findings([], [], [], [])
+    findings = Findings([], [], [], [], [])
     for guarantee in guarantees:
         name = guarantee.full_name("")
         events = [event for event in history.sequences if event.f == guarantee.service]
@@ -65,13 +71,16 @@ def _check_service(guarantee: Guarantee, events: Sequence[Event], history: Histo
         last = steps[-1].comparison
         findings.violations.append(FailedSequence(steps, faults).witness(guarantee.name))
         findings.scripts.append(Script(last.table, last.number, tuple(step.comparison.step for step in steps)))
+        if reports_loss(last.cluster):
+            findings.losses.append(last)
     unanswered = [
         f"after healing, {_parse(event)} of the sequence {event.key} failed: {event.note}"
         for event in events
         if event.final
     ]
     findings.undecided.extend(f"{guarantee.name}: {question}" for question in unanswered[:1])
-    occasions = sum(map(_count_occasions, sequences.values()))
+    hits = faults_of_service(history, guarantee.service, ANY_EFFECT)
+    occasions = sum(_count_occasions(steps, hits) for steps in sequences.values())
     evidence = (
         f"{format_count(sum(map(len, sequences.values())), 'step')} of {format_count(len(sequences), 'sequence')} "
         f"matched the twin, with {format_count(occasions, 'comparison')} of the contents after a fault"
@@ -91,9 +100,14 @@ def _up_to_difference(steps: Sequence[RecordedStep]) -> Sequence[RecordedStep]:
     return next((steps[:count] for count, step in enumerate(steps, 1) if step.difference), ())
 
 
-def _count_occasions(steps: Sequence[RecordedStep]) -> int:
+def _count_occasions(steps: Sequence[RecordedStep], faults: NodeFaults) -> int:
     """Count the comparisons of the contents that were the first after a fault, and had operations before that."""
-    comparisons = [step.comparison for step in steps]
-    first = next((comparison for comparison in comparisons if comparison.step.operation != CONTENTS), None)
-    fault_counts = {comparison.faults for comparison in comparisons if comparison.step.operation == CONTENTS}
-    return sum(faults > first.faults for faults in fault_counts) if first else 0
+    first = next((step for step in steps if step.comparison.step.operation != CONTENTS), None)
+    if first is None:
+        return 0
+    fault_counts = {
+        step.comparison.faults
+        for step in steps
+        if step.comparison.step.operation == CONTENTS and not faults.have_spared_data(first.event.time, step.event.time)
+    }
+    return sum(count > first.comparison.faults for count in fault_counts)

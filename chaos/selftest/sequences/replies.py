@@ -23,6 +23,8 @@ UNLESS_FORGOTTEN = "unless forgotten"
 """The name of a field whose value the cluster may have lost, as a cache does. It must not have any other value."""
 WRONG = "wrong"
 """The only field of a reply that an operation knows to be wrong, even if the twin has the same bug. It says why."""
+LOST = "lost: "
+"""Begins such a reason if acknowledged data is gone."""
 TEXT_BYTES_MAX = 80
 STORED_BYTES_MAX = 300
 SHOWN_CHARACTERS_MAX = 160
@@ -39,6 +41,14 @@ class Failed(Incomparable):
 
 class NotServed(Failed):
     """A step has waited out its deadline. Nothing excuses that in a healed cluster."""
+
+
+class DataLost(Exception):
+    """A step has proved that the data of an acknowledged write is gone. That replaces its whole reply."""
+
+    @property
+    def reply(self) -> Json:
+        return {WRONG: f"{LOST}{self}"}
 
 
 def refusal_or_raise(error: BaseException) -> str:
@@ -123,6 +133,10 @@ def find_difference(twin: Json, cluster: Json) -> str:
 
 def _is_wrong(reply: Json) -> bool:
     return isinstance(reply, dict) and reply.keys() == {WRONG}
+
+
+def reports_loss(reply: Json) -> bool:
+    return _is_wrong(reply) and str(reply[WRONG]).startswith(LOST)
 
 
 def locate_difference(twin: Json, cluster: Json, path: str = "") -> Difference | None:

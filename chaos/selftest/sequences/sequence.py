@@ -12,6 +12,7 @@ import msgspec
 
 from tenfold.chaos.selftest.history import SEQUENCE, EventType, Json, Recorder
 from tenfold.chaos.selftest.sequences.replies import (
+    DataLost,
     Failed,
     Incomparable,
     NotServed,
@@ -136,6 +137,8 @@ class TwinSequence:
                     table.use_client(await self._prepare_loss(step.loss))
                 reply = await reply_of(getattr(table, step.operation)(**step.arguments))
             return to_json(reply, table.normalisers)
+        except DataLost as loss:
+            return loss.reply
         except (TenfoldError, OSError) as error:
             has_waited = self._stage.elapsed_s() - step.at_s >= WAITED_OUT_S
             raise (NotServed if has_waited else Failed)(str(error) or type(error).__name__) from None

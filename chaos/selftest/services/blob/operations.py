@@ -12,6 +12,7 @@ from types import MappingProxyType
 from typing import Any
 
 from tenfold.chaos.selftest.sequences.dice import FLAG, Maybe, around, count_back, expand, payload, recent
+from tenfold.chaos.selftest.sequences.replies import DataLost
 from tenfold.chaos.selftest.sequences.table import (
     LONG_S,
     Role,
@@ -22,14 +23,14 @@ from tenfold.chaos.selftest.sequences.table import (
     reply_of,
     with_true_clocks,
 )
+from tenfold.chaos.selftest.services.blob.lost_chunks import find_lost_chunk
 from tenfold.chaos.selftest.services.queue.operations import deliver_outbox, peek_all
 from tenfold.client.blob import DELETE_BATCH_SIZE
 from tenfold.client.blob.bodies import single_block
-from tenfold.client.blob.chunk_stores import CHUNK_STORE_ERRORS
 from tenfold.client.blob.state import NULL_VERSION, Object
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.formats.chunks import BLOCK_BYTES, INLINE_BYTES_MAX
-from tenfold.proto.gen.blob_pb2 import BlobOp, BlobQuery, ListChunks
+from tenfold.proto.gen.blob_pb2 import BlobOp, BlobQuery
 
 BUCKETS = ("main", "main", "main", "other")
 KEYS = ("a", "b", "d/a", "d/é.txt")
@@ -39,6 +40,7 @@ TEXTS = Maybe([{}, {"k": "v"}, {"l": "", "m": "n"}])
 CONTENT_TYPE = Maybe(["text/plain", "a/b"])
 AGES = Maybe([0, LONG_S, 99 * LONG_S])
 VERSION = Maybe(recent)
+UNREADABLE = (Code.UNAVAILABLE, Code.DEADLINE_PASSED, Code.DEADLINE_EXCEEDED)
 
 
 class Buckets(Table):
@@ -104,22 +106,12 @@ class Buckets(Table):
         try:
             return await self.client.blob.get(bucket, entry.key, version=entry.version)
         except TenfoldError as error:
-            # A file that moves could escape one round of listings.
-            if error.code is Code.UNAVAILABLE and all([await self._is_lost(bucket, entry) for _ in range(2)]):
-                return "lost: every node answered, and they lack its files"
+            # A read has the same errors in an outage.
+            if error.code in UNREADABLE and (chunk := await find_lost_chunk(self.side.client.blob, bucket, entry)):
+                raise DataLost(
+                    f"every node answered, and they lack {chunk} of the object {bucket}/{entry.key}"
+                ) from None
             raise
-
-    async def _is_lost(self, bucket: str, entry: Object) -> bool:
-        """Tell lost data from an outage, for which a read has the same error."""
-        stores = self.client.blob.bodies.stores
-        files = await self.client.blob.locate(bucket, entry.key, version=entry.version) or ()
-        missing = {file.name for file in files if file.name}
-        try:
-            for node in stores.nodes():
-                missing -= set((await stores.for_node(node).list(ListChunks(chunks=sorted(missing)))).chunks)
-        except CHUNK_STORE_ERRORS:
-            return False
-        return len(missing) > sum(file.kind == "parity" for file in files)
 
     async def _describe(self, bucket: str) -> object:
         blob = self.client.blob

@@ -141,12 +141,13 @@ def check_blobs(history: History, path: Path) -> CheckResult:
     """Check as `check_registers` does, and also report a key whose data is unavailable after healing as lost."""
     was_healed = any((event.f, event.type) == ("healed", "ok") for event in history.faults)
     if recovery_problems(history) and not was_healed:  # The data may be on a node that is down.
-        return with_housekeeping(check_registers(history, path), history)
+        return with_housekeeping(check_registers(history, path, has_blob_files=True), history)
     final_reads = [read for read in history.operations if read.final]
     readable_keys = {read.key for read in final_reads if read.type == "ok"}
     unavailable_keys = {read.key for read in final_reads if read.error == Code.UNAVAILABLE.name}
+    destroyed_keys = sorted(unavailable_keys - readable_keys)
     return with_housekeeping(
-        check_registers(history, path, destroyed_keys=sorted(unavailable_keys - readable_keys)), history
+        check_registers(history, path, destroyed_keys=destroyed_keys, has_blob_files=True), history
     )
 
 

@@ -134,5 +134,6 @@ WORKLOAD = WorkloadSpec(
     KvWorkload,
     check_registers,
     guarantees=REGISTER_GUARANTEES,
+    is_direct=lambda operation: True,
     final_checks=[STALLED_WATCH],
 )

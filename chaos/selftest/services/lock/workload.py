@@ -77,5 +77,6 @@ WORKLOAD = WorkloadSpec(
     guarantees=GUARANTEES,
     not_checked=NOT_CHECKED,
     missed_short_deadline=missed_short_deadline,
+    is_direct=lambda operation: True,
     oracle="laws of locks",
 )

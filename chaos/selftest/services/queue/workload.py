@@ -108,5 +108,6 @@ WORKLOAD = WorkloadSpec(
     check_delivery,
     guarantees=GUARANTEES,
     not_checked=NOT_CHECKED,
+    is_direct=lambda operation: operation.f != delivery.RECEIVE_DEAD_LETTERS,  # That queue may be in another shard.
     oracle="handing over",
 )

@@ -15,10 +15,13 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 from typing import NamedTuple
 
 from tenfold.chaos.selftest.checkers import delivery
-from tenfold.chaos.selftest.checkers.delivery import check_delivery
+from tenfold.chaos.selftest.checkers.delivery import check_delivery, with_shards_of_sends
+from tenfold.chaos.selftest.checkers.result import CheckResult
+from tenfold.chaos.selftest.history import History, Operation
 from tenfold.chaos.selftest.services.stream.probes import NOT_CHECKED
 from tenfold.chaos.selftest.workloads.generic.clients import ImpossibleReply, combined_error, raise_unexpected_error
 from tenfold.chaos.selftest.workloads.generic.delivery import DeliveryOptions, DeliveryWorkload, LaneGuarantees
@@ -26,7 +29,8 @@ from tenfold.chaos.selftest.workloads.generic.interface import WorkloadSpec
 from tenfold.client.client import Client
 from tenfold.client.stream.topics import GroupStoreClient
 from tenfold.cluster.errors import TenfoldError
-from tenfold.cluster.formats.record_batches import Record, RecordFields, pack
+from tenfold.cluster.formats.record_batches import Record, RecordFields, pack, partition_name
+from tenfold.cluster.ring.ring import shard_of
 from tenfold.node.engines.stream.error_codes import AGGREGATE_CHANGED, SEQUENCE_GAP
 from tenfold.proto.gen.stream_group_pb2 import GroupOp, GroupPart, GroupTopic
 from tenfold.proto.gen.stream_pb2 import StreamOp, StreamOpResult
@@ -81,8 +85,7 @@ class StreamChannel:
 
     async def send(self, lane: str, items: Sequence[str], *, deadline_s: float) -> None:
         """Append the items as one batch. Sending the same items again is a retry of that batch."""
-        sender_name, _, _ = items[0].partition("-")  # an item is named PRODUCER-GROUP.NUMBER
-        sender = int(sender_name)
+        sender = _sender_of(items[0])
         has_even_number = lane[-1] in "02468"
         if has_even_number:
             await self._append_events(lane, sender, items)
@@ -212,6 +215,25 @@ def _to_records(items: Sequence[str]) -> list[RecordFields]:
     return [(0, None, item.encode(), ()) for item in items]
 
 
+def _sender_of(item: str) -> int:
+    """An item is named PRODUCER-GROUP.NUMBER."""
+    return int(item.partition("-")[0])
+
+
+def check_streams(history: History, path: Path) -> CheckResult:
+    """Check the deliveries. A lane's shard is that of its consumer group, and its partitions may be in others."""
+    shards = history.header.cluster.get("shards")
+
+    def find_shard(send: Operation) -> int | None:
+        try:
+            partition = _sender_of(send.value or "") % PARTITIONS
+        except ValueError:  # The history was written by hand.
+            return None
+        return shard_of(partition_name(send.key, partition), shards) if shards else None
+
+    return check_delivery(with_shards_of_sends(history, find_shard), path)
+
+
 GUARANTEES = (
     delivery.DURABLE,
     delivery.NOT_REPEATED._replace(bug="groups-forget-offsets"),
@@ -224,7 +246,7 @@ WORKLOAD = WorkloadSpec(
         create_channel=StreamChannel,
         options=DeliveryOptions(producers=3, lane_name="lane-{}-{}".format),
     ),
-    check_delivery,
+    check_streams,
     guarantees=GUARANTEES,
     not_checked=NOT_CHECKED,
     oracle="handing over",

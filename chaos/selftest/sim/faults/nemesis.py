@@ -9,12 +9,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine, Sequence
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from tenfold.chaos.nemesis import runner
 from tenfold.chaos.nemesis.catalog import NODE_FAULTS, step_named
 from tenfold.chaos.nemesis.schedules.timeline import susceptible_nodes
-from tenfold.chaos.selftest.history import NEMESIS, Event, EventType, Recorder
+from tenfold.chaos.nemesis.steps import FaultLog
+from tenfold.chaos.selftest.checkers.fault_reach import PLACED
+from tenfold.chaos.selftest.history import CLUSTER, NEMESIS, Event, EventType, Recorder
 from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.faults.schedule import ALL_KINDS
 from tenfold.chaos.selftest.sim.faults.toolkit import Fault, FaultScript, FaultToolkit, NoTarget
@@ -49,6 +51,25 @@ class _StepList(NamedTuple):
         raise NotImplementedError("the toolkit records only faults")
 
 
+class _WithPlacement(NamedTuple):
+    """A `FaultLog` that also notes where the replicas are at each fault, as events outside the histories."""
+
+    log: FaultLog
+    cluster: SimCluster
+    steps: _StepList
+
+    def record_fault(self, type: EventType, f: str, **fields: Any) -> None:
+        if type == "ok" and step_named(f).noun:
+            now_ns = self.steps.recorder.now_ns()
+            for shard in range(self.cluster.shards + 1):
+                nodes = [node for node in self.cluster.hosts if self.cluster.replica_id_on(node, shard)]
+                self.steps.events.append(Event(0, now_ns, CLUSTER, "info", PLACED, shard=shard, voters=[nodes]))
+        self.log.record_fault(type, f, **fields)
+
+    def record_probe(self, type: Literal["ok", "fail", "info"], f: str, **fields: Any) -> None:
+        self.log.record_probe(type, f, **fields)
+
+
 class Nemesis(FaultToolkit):
     """Calls the handler of each fault when it is due."""
 
@@ -56,13 +77,12 @@ class Nemesis(FaultToolkit):
         """`recorders` has one history for each workload. The descriptions of faults go only to the first.
 
         Checkers count occasions from the steps of faults. Those go to the histories with `counts_occasions`, and
-        otherwise to `unrecorded_steps`.
+        otherwise to `unrecorded_steps`, which always has the places of the replicas.
         """
         self.unrecorded_steps: list[Event] = []
-        log = _AllHistories(recorders)
-        super().__init__(
-            cluster, recorders[0], log if counts_occasions else _StepList(self.unrecorded_steps, recorders[0])
-        )
+        steps = _StepList(self.unrecorded_steps, recorders[0])
+        log = _WithPlacement(_AllHistories(recorders), cluster, steps)
+        super().__init__(cluster, recorders[0], log if counts_occasions else log._replace(log=steps))
         self.shared = runner.Nemesis(self.target, log, lambda line: cluster.transcript.note("nemesis", f"  {line}"))
         """Injects the faults that have no handler, and those of a timeline."""
 

@@ -216,7 +216,7 @@ class FaultToolkit:
         host = self.host(name)
         incarnation = host.incarnation
         _complete(fault.inject())
-        self._log_step(kind.name)
+        self._log.record_fault("ok", stored_fault_name(kind.name), node=name)
 
         def undo() -> None:
             stays_down = self.healed and Effect.KILLS in kind.effects
@@ -224,9 +224,6 @@ class FaultToolkit:
                 _complete(fault.undo())
 
         self.undo_after(for_s, undo)
-
-    def _log_step(self, name: str) -> None:
-        self._log.record_fault("ok", stored_fault_name(name))
 
     def stall_state(self, name: str, for_s: float) -> str:
         """Stall a node's state engine, the store that holds its applied state, so that it cannot apply entries."""
@@ -247,8 +244,8 @@ class FaultToolkit:
         newly_blocked = [link for link in links if not network.link(*link).blocked]
         for link in newly_blocked:
             network.block(*link)
-        if any(self.cluster.hosts.keys() >= set(link) for link in newly_blocked):
-            self._log_step(Partition.name)
+        if between_nodes := [link for link in newly_blocked if self.cluster.hosts.keys() >= set(link)]:
+            self._log.record_fault("ok", stored_fault_name(Partition.name), links=between_nodes)
 
         def unblock() -> None:
             for link in newly_blocked:

@@ -129,8 +129,8 @@ class SimulatedScenarios(SimulatedWorkload):
 
     # -- checks --------------------------------------------------------------------------------------------------------
 
-    def _findings(self) -> list[Findings]:
-        history = self.history()
+    def _findings(self, steps: Sequence[Event] = ()) -> list[Findings]:
+        history = self._history_with(steps) if steps else self.history()
         runnable = [scenario for scenario in self._programme.scenarios if self._stage.can_run(scenario)]
         for scenario in self._programme.scenarios:
             if reason := self._explain_absence(scenario, runnable):
@@ -150,7 +150,7 @@ class SimulatedScenarios(SimulatedWorkload):
         return f"needs a staged failover; add --faults {'pause' if probe.asks_deposed else 'kill'}"
 
     def assess_guarantees(self, steps: Sequence[Event] = ()) -> list[Assessment]:
-        return [findings.row for findings in self._findings()]
+        return [findings.row for findings in self._findings(steps)]
 
     def check_partial_history(self) -> list[Failure]:
         return self._failures(self._findings())

@@ -124,6 +124,8 @@ class WorkloadSpec(NamedTuple):
     """The service's other promises that a fault could break, one sentence each. The manual lists them."""
     missed_short_deadline: Callable[[Operation], bool] = lambda operation: False
     """Whether an operation failed only by a deadline of the workload's own, which only `--strict-timing` enforces."""
+    is_direct: Callable[[Operation], bool] = lambda operation: False
+    """Whether an operation needs only the leader of its `shard`, so that a fault elsewhere excuses no error of it."""
     canary: Callable[[WorkloadContext], CanaryLine] | None = None
     """Creates a client of its protocol for `cluster-available`."""
     final_checks: Sequence[FinalCheck] = ()

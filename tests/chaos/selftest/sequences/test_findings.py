@@ -7,7 +7,14 @@ import pytest
 
 from tenfold.chaos.selftest.history import SEQUENCE, Event, HistoryError, Recorder, make_header, parse_history
 from tenfold.chaos.selftest.sequences.findings import check_sequences
-from tenfold.chaos.selftest.sequences.replies import UNLESS_FORGOTTEN, WRONG, find_difference, refusal_or_raise, to_json
+from tenfold.chaos.selftest.sequences.replies import (
+    UNLESS_FORGOTTEN,
+    WRONG,
+    DataLost,
+    find_difference,
+    refusal_or_raise,
+    to_json,
+)
 from tenfold.chaos.selftest.sequences.steps import CONTENTS, RETRY, Comparison, Program, Step
 from tenfold.chaos.selftest.sequences.story import FailedSequence, NodeFault, RecordedStep
 from tenfold.chaos.selftest.service import transparency_of
@@ -43,6 +50,21 @@ def history_of(*steps, **options):
 def test_the_guarantee_holds_only_if_written_objects_were_compared_after_a_fault(steps, result):
     (row,) = check_sequences(history_of(*steps), transparency_of(["kv"])).rows
     assert (row.name, row.result) == ("kv-fault-transparent", result)
+
+
+@pytest.mark.parametrize(("node", "result"), [("n1", "not-exercised"), ("n2", "held")])
+def test_the_fault_must_have_hit_data(node, result):
+    history = history_of(step("put", 0), step(CONTENTS, 1))
+    history.header.cluster["replicas"] = {"0": ["n1"], "1": ["n2"]}
+    history.faults.append(Event(0, history.sequences[0].time, "nemesis", "ok", "kill", node=node))
+    (row,) = check_sequences(history, transparency_of(["kv"])).rows
+    assert row.result == result
+
+
+def test_data_that_a_step_has_proved_to_be_gone_counts_as_lost():
+    history = history_of(step("put", 0), step(CONTENTS, 1, ["a"], DataLost("no node has it").reply))
+    result = check_history(history, Path("history")).result
+    assert (result.verdict, result.acknowledged, result.acknowledged_lost) == ("violation", 1, 1)
 
 
 def test_every_sequence_that_differs_is_reported_also_from_a_history_without_calls():

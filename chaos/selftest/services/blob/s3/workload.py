@@ -48,7 +48,7 @@ class S3Workload(RegisterWorkload):
 
 WORKLOAD = WorkloadSpec(
     S3Workload,
-    lambda history, path: with_housekeeping(check_registers(history, path), history),
+    lambda history, path: with_housekeeping(check_registers(history, path, has_blob_files=True), history),
     simulated=False,
     canary=S3Line,
     libraries=["boto3"],

@@ -23,7 +23,7 @@ from typing import NamedTuple
 
 from tenfold.chaos.base.report.clock import shown_s
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
-from tenfold.chaos.selftest.checkers.injected_faults import injected_faults
+from tenfold.chaos.selftest.checkers.occasions import ANY_EFFECT, NodeFaults
 from tenfold.chaos.selftest.checkers.result import CheckResult, Witness, breaking, build_result
 from tenfold.chaos.selftest.history import NEVER_NS, History, Operation
 from tenfold.chaos.selftest.services.cache.races.databases import (
@@ -89,7 +89,7 @@ def check_races(history: History, path: Path) -> CheckResult:
     by_key: defaultdict[str, list[Operation]] = defaultdict(list)
     for operation in history.operations:
         by_key[operation.key].append(operation)
-    faults_ns = sorted(fault.time for fault in injected_faults(history.faults))
+    faults = NodeFaults(history, ANY_EFFECT)
     witnesses: list[Witness] = []
     occasions: defaultdict[Guarantee, int] = defaultdict(int)
     for key, operations in by_key.items():
@@ -97,7 +97,7 @@ def check_races(history: History, path: Path) -> CheckResult:
         witnesses += breaking(guarantee, islice(_Key(operations).find_wrong_reads(), 1))
         succeeded = [operation for operation in operations if operation.type == "ok"]
         if guarantee is CURRENT:
-            occasions[guarantee] += _count_reads_after_faults(succeeded, faults_ns)
+            occasions[guarantee] += _count_reads_after_faults(succeeded, faults)
         elif guarantee is COHERENT:
             occasions[guarantee] += _count_races(succeeded)
         else:
@@ -198,15 +198,15 @@ def _values(operations: Sequence[Operation], *names: str) -> set[str | None]:
     return {operation.value for operation in operations if operation.f in names}
 
 
-def _count_reads_after_faults(succeeded: Sequence[Operation], faults_ns: Sequence[int]) -> int:
-    """Count the reads of an overwritten key for which a fault has begun since its last write."""
+def _count_reads_after_faults(succeeded: Sequence[Operation], faults: NodeFaults) -> int:
+    """Count the reads of an overwritten key whose shard a fault has hit since its last write."""
     writes_ns = []
     reads = 0
     for operation in succeeded:
         if operation.f not in READS:
             writes_ns.append(operation.done_ns)
         elif len(writes_ns) > 1:
-            reads += bisect_left(faults_ns, writes_ns[-1]) < bisect_left(faults_ns, operation.done_ns)
+            reads += faults.has_hit_between(operation.shard, writes_ns[-1], operation.done_ns)
     return reads
 
 

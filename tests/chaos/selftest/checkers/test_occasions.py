@@ -1,0 +1,113 @@
+"""A guarantee is `held` only after a fault that hit what it is about."""
+
+from pathlib import Path
+
+import pytest
+
+from tenfold.chaos.selftest.checkers.occasions import NodeFaults
+from tenfold.chaos.selftest.history import Event, Operation
+from tenfold.chaos.selftest.scenarios.findings import check_scenario
+from tenfold.chaos.selftest.scenarios.scenario import InBackground
+from tenfold.chaos.selftest.service import scenarios_of
+from tenfold.chaos.selftest.verdict import check_history
+from tenfold.cluster.formats.record_batches import partition_name
+from tenfold.cluster.ring.ring import shard_of
+from tests.chaos.selftest.checkers.fault_stories import SECOND_NS, history_with_faults, in_seconds
+
+ONE_REPLICA = {"shards": 2, "replicas": {"0": ["n1"], "1": ["n2"], "2": ["n3"]}}
+
+
+def placed(operations, story, workload="kv", cluster=ONE_REPLICA):
+    history = history_with_faults(in_seconds(operations), story, loads=[workload])
+    history.header.cluster.update(cluster)
+    return history
+
+
+def results(history):
+    return {row.name: row.result for row in check_history(history, Path()).guarantees}
+
+
+def put_and_get():
+    return [
+        Operation(1, "put", "a", "ok", 1, 2, 0, 0, value="1", version=1, shard=1),
+        Operation(1, "get", "a", "ok", 20, 21, 0, 0, value="1", version=1, shard=1, final=True),
+    ]
+
+
+def one_delivery(lane, shard):
+    call = {"value": "0-0.0", "shard": shard}
+    return [
+        Operation(1, "send", lane, "ok", 1, 2, 0, 0, **call),
+        Operation(1, "take", lane, "ok", 20, 21, 0, 0, hidden_ms=9000, **call),
+        Operation(1, "done", lane, "ok", 22, 23, 0, 0, held=True, **call),
+        Operation(1, "take", lane, "ok", 24, 25, 0, 0, shard=shard, final=True),
+    ]
+
+
+@pytest.mark.parametrize("workload", ["kv", "blob", "redis", "items"])
+@pytest.mark.parametrize(("node", "result"), [("n1", "not-exercised"), ("n2", "held"), ("n3", "not-exercised")])
+def test_a_register_needs_a_fault_of_its_own_shard(workload, node, result):
+    rows = results(placed(put_and_get(), f"5-6 kill {node}", workload))
+    assert next(row for name, row in rows.items() if name.endswith("-durable")) == result
+    assert rows.get("items-linearizable", result) == result  # The core services leave that to a probe.
+
+
+@pytest.mark.parametrize(("workload", "result"), [("kv", "not-exercised"), ("blob", "held")])
+def test_damage_to_the_files_of_blobs_is_an_occasion_only_for_blobs(workload, result):
+    assert results(placed(put_and_get(), "5-6 blob-file-deletion n2", workload))[f"{workload}-durable"] == result
+
+
+def test_a_history_that_does_not_place_its_replicas_counts_every_fault():
+    assert results(placed(put_and_get(), "5-6 kill n1", cluster={}))["kv-durable"] == "held"
+
+
+@pytest.mark.parametrize(("node", "result"), [("n2", "held"), ("n3", "not-exercised")])
+def test_a_message_needs_a_fault_of_its_queue(node, result):
+    rows = results(placed(one_delivery("q", 1), f"5-6 kill {node}", "queue"))
+    assert (rows["queue-durable"], rows["queue-exclusive"]) == (result, result)
+
+
+def lane_with_partition_in(shard):
+    return next(lane for lane in "abcdefgh" if shard_of(partition_name(lane, 0), 2) == shard)
+
+
+@pytest.mark.parametrize(("node", "result"), [("n2", "not-exercised"), ("n3", "held")])
+def test_a_record_is_in_the_shard_of_its_partition_and_not_of_its_group(node, result):
+    history = placed(one_delivery(lane_with_partition_in(2), 1), f"5-6 kill {node}", "stream")
+    assert results(history)["stream-durable"] == result
+
+
+@pytest.mark.parametrize(("destroyed", "lost"), [(1, 0), (2, 1)])
+def test_a_record_is_lost_only_with_the_shard_of_its_partition(destroyed, lost):
+    history = placed(one_delivery(lane_with_partition_in(2), 1)[:1], f"5-6 wipe n{destroyed + 1}", "stream")
+    history.faults.append(Event(0, 7 * SECOND_NS, "nemesis", "info", "destroyed", shard=destroyed))
+    assert check_history(history, Path()).result.acknowledged_lost == lost
+
+
+@pytest.mark.parametrize(("node", "result"), [("n2", "held"), ("n3", "not-exercised")])
+def test_replicas_agree_only_after_a_fault_of_the_compared_shard(node, result):
+    history = placed(put_and_get(), f"5-6 kill {node}")
+    history.cluster_events = [Event(0, 30 * SECOND_NS, "cluster", "ok", "compared", shard=1)]
+    assert results(history)["replicas-agree"] == result
+
+
+@pytest.mark.parametrize(("node", "trials", "calls"), [("n1", 0, 0), ("n2", 1, 5), ("n3", 0, 5)])
+def test_scenarios_need_a_fault_that_hit_data(node, trials, calls):
+    probe = next(probe for probe in scenarios_of(["kv"]) if isinstance(probe.trigger, InBackground))
+    journey = next(scenario for scenario in scenarios_of(["kv"]) if scenario.is_journey)
+    history = placed([], f"5-6 kill {node}")
+    history.probes = [
+        Event(0, 9 * SECOND_NS, "probe", "ok", probe.name, shard=1),
+        Event(0, 9 * SECOND_NS, "probe", "ok", journey.name, result={"checked": {"get": 5}, "failed_calls": 0}),
+    ]
+    assert [check_scenario(history, scenario).row.occasions for scenario in (probe, journey)] == [trials, calls]
+
+
+def test_the_evidence_names_only_the_faults_that_hit_data():
+    history = placed([], "5-6 kill n1; 7-8 pause n2; 9-10 kill n1; 9-10 kill n3")
+    for event in history.faults[-4:]:
+        event.joint_fault = "power"
+    history.faults.append(Event(0, 10 * SECOND_NS, "nemesis", "ok", "power"))
+    faults = NodeFaults(history)
+    assert str(faults) == "1 pause and 1 power cut"
+    assert [faults.times_ns(shard) for shard in (1, 2)] == [[8 * SECOND_NS], [10 * SECOND_NS]]
