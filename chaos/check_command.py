@@ -92,7 +92,7 @@ def check_other_program(
     report = FileReport(path, model or "", history, check, notes)
     if page is not None:
         report.write_page(page)
-    output.result(report.to_document(page), report.to_text(page))
+    output.report(report.to_document(page), report.to_text(page))
     if report.reasons:
         note(f"error: verdict {check.verdict}: {report.reasons[0]}")
     return EXIT_CODES[check.verdict]

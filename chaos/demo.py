@@ -30,6 +30,7 @@ from tenfold.chaos.selftest.checkers.result import CheckResult, describe_writes
 from tenfold.chaos.selftest.history import History, read_history
 from tenfold.chaos.selftest.report.guarantee_table import guarantee_lines
 from tenfold.chaos.selftest.verdict import CombinedResult
+from tenfold.client.cli.layout import terminal_width, wrap_lines
 from tenfold.client.cli.output import Exit, note
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.examples.command import EXPERIMENT, find_examples
@@ -202,4 +203,4 @@ def print_heading(text: str) -> None:
 
 
 def print_line(line: str) -> None:
-    print(line, flush=True)
+    print(wrap_lines(line, terminal_width()), flush=True)

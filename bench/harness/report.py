@@ -85,7 +85,7 @@ class Report:
         write_points(folder / POINTS_CSV, list_points(json.loads(json_path.read_bytes())))
         note(f"bench: wrote {', '.join(map(str, paths))}")
         note(f"bench: this run is kept in {folder}; compare it with another by `tenfold bench diff`")
-        output.result(document, self.summary or text)
+        output.report(document, self.summary or text)
         if failure := self.failure or describe_missed(self.targets or ()):
             fail(Exit.FAILED, failure)
 

@@ -12,11 +12,11 @@ from collections.abc import Callable
 from tenfold.chaos.base.run_directory import create_run_directory
 from tenfold.chaos.learn.lesson import Lesson, Step, fill_in, split_commands, unmet_expectation
 from tenfold.chaos.learn.shell import Shell, open_shell
+from tenfold.client.cli.layout import prose_width
 from tenfold.client.cli.output import Exit, fail
 from tenfold.cluster.local.free_ports import free_ports
 from tenfold.cluster.manual import docs_command
 
-TEXT_COLUMNS = 100
 INDENT = "    "
 REPEAT_FOR_S = 45.0
 REPEAT_PAUSE_S = 0.3
@@ -102,7 +102,7 @@ async def _wait_for_enter(prompt: str = "Press Enter to continue.") -> None:
 def _say(text: str) -> None:
     """Print paragraphs, each followed by an empty line."""
     for paragraph in text.strip().splitlines():
-        _print(textwrap.fill(paragraph, TEXT_COLUMNS, break_long_words=False, break_on_hyphens=False) + "\n")
+        _print(textwrap.fill(paragraph, prose_width(), break_long_words=False, break_on_hyphens=False) + "\n")
 
 
 def _print(text: str) -> None:

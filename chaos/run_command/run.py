@@ -363,7 +363,7 @@ def print_verdict(
         document["situations"] = dict(findings.situations)
     if findings.faults_not_run:
         document["faults_not_run"] = findings.faults_not_run
-    output.result(document, summary.format_summary(findings, report_path, verbose=verbose))
+    output.report(document, summary.format_summary(findings, report_path, verbose=verbose))
     if reasons := [*findings.violations, *findings.undecided]:
         reason = reasons[0]
         if findings.violations and not output.json_wanted:  # The summary has just explained it.

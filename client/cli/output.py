@@ -2,7 +2,7 @@
 
 The result goes to stdout. With `--json`, stdout has exactly one JSON document, or none if the command fails before it
 has a result. Progress and logs go to stderr, whose last line is the error, if there is one. A traceback is printed only
-with TENFOLD_TRACEBACK=1.
+with TENFOLD_TRACEBACK=1. Tables, reports, notes and errors are fitted to a terminal (layout.py), but never to a pipe.
 
 A document is the JSON form of a result. A record is a result that has named fields, such as a dataclass.
 """
@@ -17,17 +17,15 @@ import traceback
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextvars import ContextVar
 from enum import IntEnum
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn, TextIO, TypeVar
 
 import typer
 
+from tenfold.client.cli.layout import lay_out_table, terminal_width, wrap_lines
 from tenfold.client.cli.values import Json, format_cell, to_document
 from tenfold.cluster.errors import Code, TenfoldError
 
 R = TypeVar("R")
-
-TABLE_WIDTH_MAX = 10_000
-"""The line width that tables are rendered for, in characters. It is so large that no line is wrapped."""
 
 
 class Exit(IntEnum):
@@ -83,7 +81,7 @@ def note(message: str) -> None:
     If stderr is a broken pipe, call `on_broken_stderr` or else raise BrokenPipeError, and discard all later messages.
     """
     try:
-        print(message, file=sys.stderr, flush=True)
+        print(wrap_lines(message, terminal_width(sys.stderr)), file=sys.stderr, flush=True)
     except BrokenPipeError:
         discard_output(sys.stderr.fileno())
         end_command = on_broken_stderr.get()
@@ -105,7 +103,7 @@ class Output:
         self._has_printed = False
 
     def result(self, document: Json, text: str = "") -> None:
-        """Print `document` if JSON is wanted, and otherwise `text`. Empty text prints nothing."""
+        """Print `document` if JSON is wanted, and otherwise `text` exactly as it is. Empty text prints nothing."""
         assert not self._has_printed, "a command has one result"
         self._has_printed = True
         content = json.dumps(document, ensure_ascii=False) if self.json_wanted else text
@@ -118,13 +116,27 @@ class Output:
                 sys.stdout.write((json.dumps(document) if self.json_wanted else escaped_text) + "\n")
             sys.stdout.flush()
 
-    def table(self, document: Json, columns: Sequence[str], rows: Sequence[Sequence[object]], below: str = "") -> None:
-        """Print `document` if JSON is wanted, and otherwise a table followed by the text `below`."""
+    def report(self, document: Json, text: str) -> None:
+        """Do what `result` does, for text that people read. On a terminal, its long lines are wrapped."""
+        self.result(document, wrap_lines(text, terminal_width()))
+
+    def table(
+        self,
+        document: Json,
+        columns: Sequence[str],
+        rows: Sequence[Sequence[object]],
+        below: str = "",
+        optional: Sequence[str] = (),
+    ) -> None:
+        """Print `document` if JSON is wanted, and otherwise a table followed by the text `below`.
+
+        A narrow terminal loses as many of the `optional` columns as necessary, in their order.
+        """
         if self.json_wanted:
             self.result(document)
             return
-        table = render_table(columns, rows)
-        self.result(document, f"{table}\n{below}" if below else table)
+        table = lay_out_table(columns, rows, terminal_width(), optional)
+        self.report(document, f"{table}\n{below}" if below else table)
 
     def print_value(
         self, value: object, columns: Sequence[str] = (), headings: Mapping[str, str] | None = None
@@ -154,30 +166,9 @@ class Output:
         self.result(document, "\n".join(lines))
 
 
-def render_table(columns: Sequence[str], rows: Sequence[Sequence[object]]) -> str:
-    """Return a text table with numbers aligned to the right. No line is wrapped or truncated, so that grep works."""
-    # Imported late to keep start-up fast.
-    from rich.box import SIMPLE_HEAD
-    from rich.console import Console
-    from rich.table import Table
-
-    table = Table(box=SIMPLE_HEAD, pad_edge=False, show_edge=False)
-    for position, column in enumerate(columns):
-        numeric = any(isinstance(row[position], int | float) for row in rows)
-        table.add_column(column, justify="right" if numeric else "left", no_wrap=True)
-    for row in rows:
-        table.add_row(*(_cell_text(value) for value in row))
-    console = Console(
-        file=sys.stdout, width=TABLE_WIDTH_MAX, markup=False, highlight=False, emoji=False, color_system=None
-    )
-    with console.capture() as capture:
-        console.print(table)
-    return "\n".join(line.rstrip() for line in capture.get().splitlines())
-
-
-def _cell_text(value: object) -> str:
-    """Return a cell as text. A float is rounded to one decimal place."""
-    return f"{value:.1f}" if isinstance(value, float) else str(value)
+def render_table(columns: Sequence[str], rows: Sequence[Sequence[object]], stream: TextIO | None = None) -> str:
+    """Return a table for `stream`, by default stdout. Only a terminal gets wrapped lines, so that grep works."""
+    return lay_out_table(columns, rows, terminal_width(stream))
 
 
 def error_name(code: Code) -> str:

@@ -23,6 +23,9 @@ from tenfold.proto.gen.blob_pb2 import BlobBody
 NAMED_OBJECTS_MAX = 10
 """How many objects a message names. The rest are only counted."""
 UNVERSIONED = ("", "null")
+UNREADABLE_WITHOUT = "unreadable without "
+UNRESTORABLE = "too few intact files are left to restore the data"
+"""The reasons with which nodes report unreadable objects. `status` and the drains of release 0.9.0 parse them."""
 
 Layout = Mapping[str, Collection[str]]
 

@@ -26,7 +26,10 @@ class ElectionStep(msgspec.Struct, frozen=True):
 
 
 class Election(msgspec.Struct, frozen=True, kw_only=True):
-    """One candidate's attempt to lead in one term. `outcome` is "won", "lost" or "no majority"."""
+    """One candidate's attempt to lead in one term. `outcome` is "won", "lost" or "no majority".
+
+    `age_s` counts from the outcome or, if the candidate has seen none, from its first attempt.
+    """
 
     term: int
     candidate: str
@@ -94,7 +97,8 @@ class _Accounts:
         else:
             steps = list(self._steps_from_candidate(candidacy, campaign))
             summary = self._summarize(candidacy, campaign)
-            age_s = self._records[candidate].now_s - campaign.began_s
+            leadership = self._leaderships.get(term, {}).get(candidate, Leadership())
+            age_s = self._records[candidate].now_s - (campaign.won_s or leadership.since_s or campaign.began_s)
         return Election(term=term, candidate=candidate, outcome=outcome, summary=summary, age_s=age_s, steps=steps)
 
     def _summarize(self, candidacy: _Candidacy, campaign: Campaign) -> str:
@@ -145,8 +149,7 @@ class _Accounts:
         yield ElectionStep(candidate, "candidate", f"starts term {term}, votes for itself, and asks for votes")
         yield from self._answers(candidacy, campaign.votes, is_pre_vote=False)
         if campaign.won_s:
-            took_ms = (campaign.won_s - campaign.began_s) * 1000
-            yield ElectionStep(candidate, "won", f"has a majority and leads, {took_ms:,.1f} ms after it began")
+            yield ElectionStep(candidate, "won", f"has a majority and leads, {_describe_duration(campaign)}")
         # These did not decide the election, so they may have happened before the victory as well.
         uncounted = {
             node: ballot
@@ -178,6 +181,12 @@ class _Accounts:
         if self._leader(candidacy.term) == candidacy.candidate:
             followers = join_names(list(self._leaderships[candidacy.term]))
             yield ElectionStep(candidacy.candidate, "won", f"leads, as {followers} saw")
+
+
+def _describe_duration(campaign: Campaign) -> str:
+    """Say how long a victory took. A candidate that is cut off repeats its pre-vote for as long as that lasts."""
+    took_s = campaign.won_s - campaign.began_s
+    return f"{took_s * 1000:,.1f} ms after it began" if took_s < 1 else f"{took_s:,.1f} s after its first attempt"
 
 
 def _answer_step(node: str, ballot: Ballot) -> ElectionStep:

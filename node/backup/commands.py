@@ -95,7 +95,7 @@ async def backup(
         "lost_objects": objects_document(summary.lost_objects),
     }
     size = format_size(summary.size_bytes)
-    output.result(document, f"Wrote {file} ({size}) from the cluster {cluster.location}: {', '.join(parts)}.")
+    output.report(document, f"Wrote {file} ({size}) from the cluster {cluster.location}: {', '.join(parts)}.")
 
 
 @command(app, interrupted="interrupted; stopping the restore")
@@ -145,7 +145,7 @@ async def restore(
         document = await _start_new_cluster(directory)
     nodes_are = format_count(len(document["nodes"]), "node is", "nodes are")
     without = f", without {format_count(len(summary.lost_objects), 'object')}" if summary.lost_objects else ""
-    output.result(
+    output.report(
         document | _restore_document(summary),
         f"Restored the backup of {_taken_at(summary)}{without}. {nodes_are} up in {document['dir']}.",
     )
@@ -177,7 +177,7 @@ def _warn_about_objects(summary: RestoreSummary) -> None:
 def _print_check(output: Output, file: Path, summary: RestoreSummary) -> None:
     """Print the result of `restore --check`, and fail the command if the backup is incomplete."""
     is_complete = not summary.lost_objects
-    output.result(
+    output.report(
         {"file": str(file.resolve()), "complete": is_complete, **_restore_document(summary)},
         f"The backup of {_taken_at(summary)} is {'complete' if is_complete else 'incomplete'}.",
     )
@@ -251,7 +251,7 @@ def _recovery_progress() -> Iterator[ReportProgress]:
 
 
 def _end_with_preview(output: Output, document: JsonObject, text: str, *, may_confirm: bool = True) -> NoReturn:
-    output.result({"recovered": False, **document}, text)
+    output.report({"recovered": False, **document}, text)
     sys.stdout.flush()  # The survey must appear before the error message on stderr.
     advice = "; repeat the command with --yes to accept the possible loss" if may_confirm else ""
     fail(Exit.FAILED, f"nothing was changed{advice}")
@@ -284,7 +284,7 @@ async def _recover_local(cluster: LocalCluster, output: Output, *, is_confirmed:
         f"The old node folders are in {previous_directory}. Keep them until you have checked your data.",
     ]
     document |= {"recovered": True, "previous_dir": str(previous_directory), **survey_document(survey)}
-    output.result(document, "\n".join(lines))
+    output.report(document, "\n".join(lines))
 
 
 async def _recover_host(host: HostDirectory, output: Output, *, is_confirmed: bool) -> None:
@@ -315,4 +315,4 @@ async def _recover_host(host: HostDirectory, output: Output, *, is_confirmed: bo
         "4. Restart the clients with that token, or with the new output of `tenfold env`.",
         f"The old node folder is in {previous_directory}. Keep it until you have checked your data.",
     ]
-    output.result(document | host_survey_document(survey), "\n".join(lines))
+    output.report(document | host_survey_document(survey), "\n".join(lines))

@@ -256,5 +256,5 @@ def test_commands_add_show_and_remove_faults_and_heal_needs_no_majority(cluster)
     cluster.kill("n2")
     cluster.pause("n3")
     healed = run_json(directory, "heal")
-    assert healed == {"removed": [clock["id"]], "resumed": ["n3"], "started": ["n2"]}
+    assert healed == {"removed": [clock["id"]], "resumed": ["n3"], "started": ["n2"], "needs_rebalance": False}
     assert run_text(directory, "fault", "list") == "no faults are active"

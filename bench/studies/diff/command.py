@@ -60,7 +60,7 @@ def diff(
         "only_b": list(map(_point_document, result.only_b)),
         "page": str(out / PAGE),
     }
-    output.result(document, render_text(result, out / PAGE))
+    output.report(document, render_text(result, out / PAGE))
 
 
 def _run_document(run: Run) -> Document:

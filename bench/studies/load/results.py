@@ -22,12 +22,12 @@ from tenfold.bench.studies.load.limits import find_limit
 from tenfold.bench.studies.load.plot import CapacityChart
 from tenfold.bench.studies.load.spread import advise_spreading, find_few_shards
 from tenfold.bench.studies.load.zones import REQUESTS, TOLERANCE_MS, TOLERANCE_SHARE, Placement, ZoneLatency
+from tenfold.client.cli.layout import prose_width
 from tenfold.client.cli.output import render_table
 from tenfold.cluster.formats.counts import format_count
 
 OVERLOAD_SHARE_MIN = 0.8
 """At twice its peak, a cluster should still serve this share of it."""
-SUMMARY_WIDTH = 100
 STEP_COLUMNS = ("offered/s", "served/s", "p50", "p99", "failed", "generator", "node", "host", "fsync")
 STEP_LEGEND = (
     "The last four columns are the share of the time in which the busiest generator and node ran, the host's cores "
@@ -206,8 +206,8 @@ class Results:
         return " ".join(sentences)
 
     def render_summary(self) -> str:
-        fill = textwrap.TextWrapper(SUMMARY_WIDTH, break_on_hyphens=False).fill
-        indent = textwrap.TextWrapper(SUMMARY_WIDTH, initial_indent="  ", subsequent_indent="  ").fill
+        fill = textwrap.TextWrapper(prose_width(), break_on_hyphens=False).fill
+        indent = textwrap.TextWrapper(prose_width(), initial_indent="  ", subsequent_indent="  ").fill
         rows = [row for comparison in self.comparisons for row in self.format_capacities(comparison)]
         blocks = [*map(fill, self.list_answers()), render_table(CAPACITY_COLUMNS, rows), fill(self.describe_columns())]
         for comparison in self.comparisons:
@@ -218,7 +218,7 @@ class Results:
             warning, _, command = advice.partition("\n")
             blocks.append(f"{fill(warning)}\n  {command}")
         if self.placements:
-            blocks += [self._render_zones(), textwrap.fill(self.describe_zones(), SUMMARY_WIDTH)]
+            blocks += [self._render_zones(), textwrap.fill(self.describe_zones(), prose_width())]
         return "\n\n".join([fill(self.conditions), *blocks])
 
     def name_placement(self, placement: Placement) -> str:
@@ -253,7 +253,7 @@ class Results:
             for step in curve.steps
         ]
         table = render_table(("nodes", "replicas", *STEP_COLUMNS), rows)
-        return f"{table}\n\n{textwrap.fill(STEP_LEGEND, SUMMARY_WIDTH)}"
+        return f"{table}\n\n{textwrap.fill(STEP_LEGEND, prose_width())}"
 
     def to_document(self) -> dict[str, object]:
         return {

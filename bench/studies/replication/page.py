@@ -27,10 +27,10 @@ from tenfold.bench.studies.replication.tables import (
 )
 from tenfold.chaos.base.report.markup import Content, Html, badge, details, element, section, table
 from tenfold.chaos.base.report.page import CurveChart, Heading, Page, Series
+from tenfold.client.cli.layout import prose_width
 from tenfold.client.cli.output import render_table
 
 HEADLINE_TOPICS = ("replicas", "rtt", "followers")
-SUMMARY_WIDTH = 100
 QUICK_CAUTION = "This was a quick trial, so its figures are noisy. Leave out --quick for figures to quote."
 CHECK_COLUMNS = ("write", "injected delay", "minimum", "without delay", "their sum", "measured", "verdict")
 NUMERIC_CHECK_COLUMNS = ("minimum", "without delay", "their sum", "measured")
@@ -104,7 +104,7 @@ def render_summary(results: Results, sections: Sequence[Section], detailed_topic
 
     The answers of `detailed_topics` are included too, each with its tables.
     """
-    answer = textwrap.TextWrapper(SUMMARY_WIDTH, initial_indent="  ", subsequent_indent="  ")
+    answer = textwrap.TextWrapper(prose_width(), initial_indent="  ", subsequent_indent="  ")
     blocks: list[Block] = []
     for part in sections:
         is_detailed = part.topic in detailed_topics
@@ -113,7 +113,7 @@ def render_summary(results: Results, sections: Sequence[Section], detailed_topic
         if is_detailed:
             blocks += part.tables
     if results.checks():
-        blocks.append(textwrap.fill(summarize_checks(results), SUMMARY_WIDTH))
+        blocks.append(textwrap.fill(summarize_checks(results), prose_width()))
     if failures := results.count_failures():
         blocks.append(f"Failed requests: {failures:,}.")
     return render_blocks(blocks)

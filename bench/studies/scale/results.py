@@ -10,6 +10,7 @@ from tenfold.bench.harness.points import Rows
 from tenfold.bench.harness.report import Document, Report
 from tenfold.bench.harness.text import Block, Column, render_rows
 from tenfold.bench.studies.scale.measurement import CALLERS_PER_NODE, REPLICAS, Measurement
+from tenfold.client.cli.layout import prose_width
 from tenfold.cluster.limits import DEFAULT
 
 LOSS_MIN = 1.25
@@ -60,7 +61,10 @@ def build_report(real: Sequence[Measurement], simulated: Sequence[Measurement]) 
         parts += [render_rows((*SIZE, *MESSAGES, *PLACEMENT), document["real"])]
     if simulated:
         parts += [f"Simulated nodes\n{render_rows((*SIZE, *MESSAGES, *PLACEMENT), document['simulated'])}"]
-    parts += [fill(METHOD, TEXT_WIDTH), fill(f"First limit: {document['first_limit']}", TEXT_WIDTH)]
+    parts += [
+        fill(METHOD, prose_width(TEXT_WIDTH)),
+        fill(f"First limit: {document['first_limit']}", prose_width(TEXT_WIDTH)),
+    ]
     by_size = Rows(settings=("nodes", "shards"))
     return Report("scale", document, parts, points={"real": by_size, "simulated": by_size})
 

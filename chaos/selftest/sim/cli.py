@@ -205,7 +205,7 @@ def _report(output: Output, run_report: RunReport, fields: dict[str, object], li
     if run_report.out is not None:
         document["out"] = str(run_report.out.path)
         run_report.out.finish(document, text)
-    output.result(document, text)
+    output.report(document, text)
     if run_report.worst_verdict() == Verdict.UNKNOWN:  # A failure ends a run before its later faults.
         for doubt in run_report.doubts():
             note(f"error: {doubt}")

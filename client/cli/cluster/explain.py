@@ -10,6 +10,7 @@ import typer
 
 from tenfold.client.cli.command import DEFAULT_DIRECTORY, Dir, command
 from tenfold.client.cli.commands.kv import Consistency, Key
+from tenfold.client.cli.layout import prose_width, terminal_width, wrap_after
 from tenfold.client.cli.lookup import open_cluster
 from tenfold.client.cli.output import Exit, Output, render_table
 from tenfold.client.cli.typer_classes import Group
@@ -22,7 +23,6 @@ if TYPE_CHECKING:
     from tenfold.cluster.explain.shard import LogCell, ShardExplanation
     from tenfold.cluster.handle import ClusterHandle
 
-SUMMARY_COLUMNS = 100
 VALUE_BYTES_SHOWN = 200
 HASH_DIGITS_SHOWN = 8
 UNKNOWN_OUTCOMES = (Code.UNKNOWN_OUTCOME.name, Code.DEADLINE_EXCEEDED.name)
@@ -87,7 +87,7 @@ async def shard(
     from tenfold.cluster.explain.shard import explain_shard
 
     explanation = await explain_shard(await take_sample(cluster), cluster.dial, number)
-    output.result(msgspec.to_builtins(explanation), _format_shard(explanation))
+    output.report(msgspec.to_builtins(explanation), _format_shard(explanation))
 
 
 @command(group)
@@ -105,7 +105,7 @@ async def moves(cluster: ClusterHandle, output: Output) -> None:
     text = "\n\n".join(map(_format_arrival, arrivals)) or "No running node remembers a move. Try `tenfold node add`."
     if any(move.reason == MoveReason.REBALANCE for arrival in arrivals for move in arrival.moves):
         text += "\n\n`tenfold ring --positions` lists the nodes that follow each shard on the ring."
-    output.result({"nodes": msgspec.to_builtins(arrivals)}, text)
+    output.report({"nodes": msgspec.to_builtins(arrivals)}, text)
 
 
 def _format_shard(explanation: ShardExplanation) -> str:
@@ -121,9 +121,13 @@ def _format_shard(explanation: ShardExplanation) -> str:
     for election in reversed(explanation.elections):
         age = "" if election.age_s is None else f", {election.age_s:,.0f} s ago"
         lines += ["", f"Term {election.term}, candidate {election.candidate}: {election.outcome}{age}"]
-        lines.append(textwrap.fill(election.summary, SUMMARY_COLUMNS))
-        lines += [f"    {step.node} {step.text}" for step in election.steps]
+        lines.append(textwrap.fill(election.summary, prose_width()))
+        lines += [_indent(f"{step.node} {step.text}") for step in election.steps]
     return "\n".join(lines)
+
+
+def _indent(line: str) -> str:
+    return wrap_after("    ", line, terminal_width(), indent=6)
 
 
 def _format_cell(cell: LogCell) -> str:
@@ -133,12 +137,12 @@ def _format_cell(cell: LogCell) -> str:
 
 
 def _format_arrival(arrival: Arrival) -> str:
-    lines = [textwrap.fill(arrival.summary, SUMMARY_COLUMNS)]
+    lines = [textwrap.fill(arrival.summary, prose_width())]
     for move in arrival.moves:
         hashes = " to ".join(bound[:HASH_DIGITS_SHOWN] for bound in move.hashes) or "none"
         source = f"from {move.source}" if move.source else "an additional replica"
         lines += ["", f"Shard {move.shard} (hashes {hashes}), {source}: {move.state}"]
-        lines += [f"    {line}" for line in (*_format_keys(move.keys), move.why)]
+        lines += [_indent(line) for line in (*_format_keys(move.keys), move.why)]
     return "\n".join(lines)
 
 
@@ -155,7 +159,7 @@ def _report(output: Output, explanation: Explanation) -> int:
     if explanation.value is not None:
         del document["value"]
         document |= bytes_field("value", explanation.value)
-    output.result(document, _format(explanation))
+    output.report(document, _format(explanation))
     if explanation.error in UNKNOWN_OUTCOMES:
         return Exit.UNKNOWN
     return Exit.FAILED if explanation.error else Exit.OK
@@ -173,8 +177,8 @@ def _format(explanation: Explanation) -> str:
         at = "" if step.is_estimate else f"{step.at_ms:.2f}"
         took = "" if step.duration_ms is None else f"{step.duration_ms:.2f}"
         indent = "" if step.node == explanation.node else "    "
-        lines.append(f"{at:>9} {took:>9}  {indent}{step.node} {step.text}")
-    lines += ["", textwrap.fill(explanation.summary, SUMMARY_COLUMNS)]
+        lines.append(wrap_after(f"{at:>9} {took:>9}  {indent}", f"{step.node} {step.text}", terminal_width()))
+    lines += ["", textwrap.fill(explanation.summary, prose_width())]
     if (value := explanation.value) is not None:
         ellipsis = "..." if len(value) > VALUE_BYTES_SHOWN else ""
         lines.append(f"The value is {value[:VALUE_BYTES_SHOWN].decode(errors='replace')!r}{ellipsis}.")

@@ -55,4 +55,4 @@ async def leaders(
         "led_by_zone": counts,
         "leaders": {str(shard): node for shard, node in sorted(leader_by_shard.items())},
     }
-    output.result(document, "\n".join(lines))
+    output.report(document, "\n".join(lines))

@@ -21,6 +21,7 @@ import typer
 from tenfold.client.cli.cluster.node_control import warn_about_killed, warn_about_start
 from tenfold.client.cli.cluster.options import ElectionTimeout, Leaders, ZoneRtt, Zones, parse_zones
 from tenfold.client.cli.command import DEFAULT_DIRECTORY, Dir, command, definite_failures
+from tenfold.client.cli.layout import terminal_width
 from tenfold.client.cli.lookup import find_remote, is_default_cluster, require_local
 from tenfold.client.cli.output import Exit, Output, fail, note
 from tenfold.cluster.errors import Code, TenfoldError, invalid
@@ -30,6 +31,7 @@ from tenfold.cluster.node_address import NodeAddress
 from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX, SERVICE_NAMES
 
 if TYPE_CHECKING:
+    from tenfold.client.cli.values import JsonObject
     from tenfold.cluster.handle import ClusterHandle
     from tenfold.cluster.local.local_cluster import LocalCluster
     from tenfold.proto.gen import meta_pb2, node_pb2
@@ -294,12 +296,13 @@ def _print_started(cluster: LocalCluster, started: list[str], leaders: dict[int,
         "doors": endpoints,
     }
     nodes_are = format_count(len(definition.nodes), "node is", "nodes are")
-    lines = [
+    state = [
         f"{nodes_are} up in {cluster.layout.root}; every shard has a leader",
         *redundancy_text(definition.replication_factor),
-        *endpoints_text(definition.protocols, endpoints, unavailable),
     ]
-    output.result(document, "\n".join(lines))
+    addresses = endpoints_text(definition.protocols, endpoints, unavailable)
+    lines = [*state, *addresses] if terminal_width() is None else [*addresses, *state]  # A reader's eye ends below.
+    output.report(document, "\n".join(lines))
 
 
 def _check_settings_unchanged(
@@ -398,12 +401,13 @@ async def down(
         text += f", data deleted in {cluster.layout.root}"
     if other_files:
         text += f"; kept files that do not belong to the cluster: {', '.join(other_files)}"
-    output.result(document, text)
+    output.report(document, text)
 
 
 @command(app)
 async def status(cluster: ClusterHandle, output: Output) -> None:
     """Show each node's state, shards and resource use, and the protocol endpoints."""
+    from tenfold.client.cli.cluster import outage_view
     from tenfold.client.cli.cluster import status_view as view
     from tenfold.cluster.faults.controller import Faults
     from tenfold.cluster.local.node_client import current_leaders
@@ -429,6 +433,7 @@ async def status(cluster: ClusterHandle, output: Output) -> None:
         "shards": definition.shards,
         "replication_factor": (shard_map or definition).replication_factor,
         "led": leader_count,  # the number of shards that have a leader
+        "leaderless": shard_map and outage_view.leaderless_shards(shard_map, statuses),
         "ready": leader_count == shard_count and pending_reset is None,
         "pending_reset": pending_reset,
         "doors": endpoints,
@@ -440,11 +445,10 @@ async def status(cluster: ClusterHandle, output: Output) -> None:
         "deliveries": view.deliveries_document(statuses),
         "nodes": [view.node_document(node, members.get(node.node), statuses) for node in statuses],
     }
-    is_down = cluster.is_local and not any(node.pid for node in statuses)
-    if is_down:
-        footer = [f"the cluster is down; start it with `tenfold up --dir {quote(str(cluster.directory))}`"]
+    if cluster.is_local and not any(node.pid for node in statuses):
+        health = [f"the cluster is down; start it with `tenfold up --dir {quote(str(cluster.directory))}`"]
     else:
-        footer = [
+        health = [
             f"{leader_count} of {shard_count} shards have a leader (including the metadata shard)",
             *view.pending_reset_text(pending_reset),
             *view.moves_text(driver),
@@ -452,17 +456,39 @@ async def status(cluster: ClusterHandle, output: Output) -> None:
             *view.degraded_objects_text(statuses),
             *view.deliveries_text(statuses),
             *view.faults_text(faults),
+            *(outage_view.leaderless_text(shard_map, statuses) if shard_map is not None else ()),
         ]
         if leader_count < shard_count:
-            footer.append(RECOVERY_HINT if cluster.is_local else HOST_RECOVERY_HINT)
-    footer += view.endpoints_text(definition.protocols, endpoints, unavailable)
+            health.append(RECOVERY_HINT if cluster.is_local else HOST_RECOVERY_HINT)
+    setup = view.endpoints_text(definition.protocols, endpoints, unavailable)
     if volatile_redis:
-        footer.append(VOLATILE_REDIS_WARNING)
+        setup.append(VOLATILE_REDIS_WARNING)
     if shard_map is not None:
-        footer += view.idle_text(shard_map, driver) + view.zones_text(shard_map) + view.topology_text(shard_map)
-    footer += view.redundancy_text((shard_map or definition).replication_factor)
+        setup += view.idle_text(shard_map, driver) + view.zones_text(shard_map) + view.topology_text(shard_map)
+    setup += view.redundancy_text((shard_map or definition).replication_factor)
     rows = [view.status_row(node, members.get(node.node), statuses) for node in statuses]
-    output.table(document, view.STATUS_COLUMNS, rows, "\n".join(footer))
+    _print_status(output, document, rows, health, setup)
+
+
+def _print_status(
+    output: Output, document: JsonObject, rows: list[list[object]], health: list[str], setup: list[str]
+) -> None:
+    """Print the table of nodes, the lines about the cluster's `health`, and those about how it is `setup`.
+
+    On a terminal, the health comes last, where the reader's eye ends. The nodes' trouble moves there from the table.
+    """
+    from tenfold.client.cli.cluster.status_view import NO_VALUE, OPTIONAL_STATUS_COLUMNS, STATUS_COLUMNS
+
+    if terminal_width() is None:
+        output.table(document, STATUS_COLUMNS, rows, "\n".join([*health, *setup]))
+        return
+    nodes = [dict(zip(STATUS_COLUMNS, row, strict=True)) for row in rows]
+    troubles = [f"{node['node']}: {node['trouble']}" for node in nodes if node["trouble"]]
+    has_zones = any(node["zone"] != NO_VALUE for node in nodes)
+    columns = [column for column in STATUS_COLUMNS if column != "trouble" and (has_zones or column != "zone")]
+    below = "".join("\n".join(["", *lines, ""]) for lines in (setup, [*troubles, *health]) if lines).rstrip()
+    cells = [[node[column] for column in columns] for node in nodes]
+    output.table(document, columns, cells, below, OPTIONAL_STATUS_COLUMNS)
 
 
 async def _has_volatile_redis(cluster: ClusterHandle) -> bool | None:
@@ -531,9 +557,10 @@ async def ring(
     """Show each shard's hash range, leader, replicas, lag and requests a second.
 
     Lag is counted in log entries, and requests for half a second. Redis and Memcached commands are not counted. In the
-    list of replicas, +n4 is a learner that is catching up, -n4 is being removed, n4! is quarantined, and (n4) does not
-    respond.
+    list of replicas, +n4 is a learner that is catching up, -n4 is being removed, n4! is quarantined, [n4] is cut off
+    by a network partition, and (n4) does not respond. Lines below the table say why a shard has no leader.
     """
+    from tenfold.client.cli.cluster.outage_view import leaderless_text
     from tenfold.client.cli.cluster.shard_rates import measure_shard_rates
     from tenfold.client.cli.cluster.status_view import RING_COLUMNS, ring_documents, ring_row
 
@@ -545,4 +572,6 @@ async def ring(
         return
     statuses, rates = await measure_shard_rates(cluster)
     shards = ring_documents(shard_map, statuses, rates)
-    output.table({"epoch": shard_map.epoch, "shards": shards}, RING_COLUMNS, [ring_row(shard) for shard in shards])
+    rows = [ring_row(shard) for shard in shards]
+    below = "\n".join(leaderless_text(shard_map, statuses))
+    output.table({"epoch": shard_map.epoch, "shards": shards}, RING_COLUMNS, rows, below, optional=["hash range"])

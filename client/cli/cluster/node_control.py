@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -17,11 +18,15 @@ from tenfold.client.cli.cluster.targets import NODES_HELP, journal, resolve_role
 from tenfold.client.cli.command import command
 from tenfold.client.cli.output import Output, note
 from tenfold.client.cli.values import JsonObject
+from tenfold.cluster.errors import DeadlineExceeded
 from tenfold.cluster.protocols import PROTOCOLS
 
 if TYPE_CHECKING:
     from tenfold.cluster.handle import ClusterHandle
     from tenfold.cluster.local.local_cluster import LocalCluster
+
+RETURN_TIMEOUT_S = 15.0
+RETURN_POLL_S = 0.1
 
 Nodes = Annotated[list[str] | None, typer.Argument(metavar="NODE...", help=NODES_HELP)]
 AllNodes = Annotated[bool, typer.Option("--all", help="Apply to all nodes.")]
@@ -68,7 +73,7 @@ async def resume(cluster: LocalCluster, output: Output, nodes: Nodes = None, all
         note(f"{node} was not paused")
     resumed = [node for node in selected if node not in not_paused]
     document = {"action": "resumed", "nodes": selected, "running": not_paused}
-    output.result(document, f"resumed {', '.join(resumed)}" if resumed else "no node was paused")
+    output.report(document, f"resumed {', '.join(resumed)}" if resumed else "no node was paused")
 
 
 @command(app, interrupted="interrupted; no more nodes will be restarted")
@@ -111,7 +116,7 @@ async def _restart_one_at_a_time(cluster: LocalCluster, nodes: list[str], output
     journal(cluster, time.time(), "restarted", result.nodes)
     warn_about_killed(result.killed)
     document = {"restarted": result.nodes, "killed": result.killed}
-    output.result(document, f"restarted {', '.join(result.nodes)}, one at a time")
+    output.report(document, f"restarted {', '.join(result.nodes)}, one at a time")
 
 
 @command(app)
@@ -120,6 +125,9 @@ async def heal(cluster: ClusterHandle, output: Output) -> None:
 
     This works without a majority. The command returns when every shard has a leader. On several hosts, it only removes
     the faults.
+
+    The replicas of a node that was away for long have been rebuilt elsewhere. The command then says so, and `tenfold
+    rebalance` gives the node its share again.
     """
     from tenfold.cluster.local.launcher import Condition  # Imported late to keep start-up fast.
     from tenfold.cluster.local.local_cluster import LocalCluster
@@ -144,8 +152,39 @@ async def heal(cluster: ClusterHandle, output: Output) -> None:
         lines.append(f"resumed {', '.join(paused)}")
     if down:
         lines.append(f"started {', '.join(down)}")
-    document = {"removed": [fault.id for fault in removed], "resumed": paused, "started": down}
-    output.result(document, "\n".join(lines) or "nothing to heal")
+    advice = await _advise_rebalance(cluster)
+    document = {
+        "removed": [fault.id for fault in removed],
+        "resumed": paused,
+        "started": down,
+        "needs_rebalance": bool(advice),
+    }
+    output.report(document, "\n".join([*(lines or ["nothing to heal"]), *advice]))
+
+
+async def _advise_rebalance(cluster: ClusterHandle) -> list[str]:
+    """Return lines about the nodes that lack replicas, once the shard map no longer lists a responding node as down.
+
+    A rebalance would give nothing to such a node.
+    """
+    from tenfold.client.cli.cluster.status_view import member_states, shortfall_text
+    from tenfold.cluster.local.launcher import poll_until
+
+    shard_map = await cluster.fetch_shard_map()
+    awaited: list[str] = []
+
+    async def have_returned() -> bool:
+        nonlocal shard_map, awaited
+        shard_map = await cluster.fetch_shard_map()
+        awaited = [node for node, state in member_states(shard_map).items() if state == "down" and node in responding]
+        return not awaited
+
+    if "down" in member_states(shard_map).values():
+        responding = [status.node for status in await cluster.status() if status.reply is not None]
+        with suppress(DeadlineExceeded):
+            await poll_until(have_returned, RETURN_TIMEOUT_S, problem="", poll_s=RETURN_POLL_S)
+    advice = "once `tenfold status` lists it as up, run `tenfold rebalance`"
+    return [*shortfall_text(shard_map), *(f"{node} still counts as down; {advice}" for node in awaited)]
 
 
 async def _select_nodes(cluster: ClusterHandle, nodes: list[str] | None, all_nodes: bool) -> list[str]:
@@ -193,7 +232,7 @@ async def _run_action(
     if killed is not None:
         document["killed"] = killed
         warn_about_killed(killed)
-    output.result(document, f"{past_tense} {', '.join(nodes)}")
+    output.report(document, f"{past_tense} {', '.join(nodes)}")
 
 
 def warn_about_start(cluster: ClusterHandle) -> None:

@@ -7,6 +7,7 @@ the driver's status, `stuck` says why moves are blocked, and is empty if none is
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated
 
@@ -66,7 +67,7 @@ def _print_plan(plan: node_pb2.RebalanceReply, status: node_pb2.DriverStatusRepl
         footer = f"{len(plan.moves)} of {plan.replicas} replicas would move ({share:.0%})"
         output.table(document, MOVE_COLUMNS, [move_row(move) for move in plan.moves], footer)
     else:
-        output.result(document, _explain_no_moves(status))
+        output.report(document, _explain_no_moves(status))
 
 
 def _print_moves_made(moves: Sequence[node_pb2.Move], status: node_pb2.DriverStatusReply, output: Output) -> None:
@@ -75,7 +76,7 @@ def _print_moves_made(moves: Sequence[node_pb2.Move], status: node_pb2.DriverSta
 
     document = {"moved": len(moves), "moves": [move_document(move) for move in moves], "stuck": status.stuck}
     text = f"{format_count(len(moves), 'replica')} moved" if moves else _explain_no_moves(status)
-    output.result(document, text)
+    output.report(document, text)
 
 
 def _explain_no_moves(status: node_pb2.DriverStatusReply) -> str:
@@ -99,7 +100,7 @@ def show_moves(moves: Sequence[node_pb2.Move]) -> None:
     from tenfold.client.cli.cluster.status_view import MOVE_COLUMNS, move_row
 
     if moves:
-        note(render_table(MOVE_COLUMNS, [move_row(move) for move in moves]))
+        note(render_table(MOVE_COLUMNS, [move_row(move) for move in moves], sys.stderr))
         note(PLAN_MAY_CHANGE)
 
 

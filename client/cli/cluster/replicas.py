@@ -51,4 +51,4 @@ async def replicas(
         shard_map = await cluster.fetch_shard_map()
     factor = shard_map.replication_factor
     lines = [f"the replication factor is {factor}", *redundancy_text(factor), *zones_text(shard_map)]
-    output.result({"replication_factor": factor, "previous": previous}, "\n".join(lines))
+    output.report({"replication_factor": factor, "previous": previous}, "\n".join(lines))

@@ -40,7 +40,7 @@ async def reset(
     await run_interruptible(_reset(cluster), "interrupted; checking how far the reset has got")
     await _report_fallback(cluster)
     directory = str(cluster.directory) if cluster.directory else None  # None if the cluster was found by its address.
-    output.result({"dir": directory, "reset": True}, f"emptied all services of the cluster {cluster.location}")
+    output.report({"dir": directory, "reset": True}, f"emptied all services of the cluster {cluster.location}")
 
 
 async def _reset(cluster: ClusterHandle) -> None:

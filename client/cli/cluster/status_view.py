@@ -22,7 +22,9 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from google.protobuf.message import Message
 
+from tenfold.client.cli.cluster.outage_view import CUT_OFF, cut_off_nodes, replica_troubles
 from tenfold.client.cli.values import JsonObject
+from tenfold.cluster.blobs.redundancy import UNREADABLE_WITHOUT, UNRESTORABLE
 from tenfold.cluster.faults.handles import ActiveFault
 from tenfold.cluster.formats.counts import format_count
 from tenfold.cluster.handle import NodeStatus
@@ -34,7 +36,7 @@ from tenfold.cluster.protocols import PROTOCOLS, ProtocolSettings
 from tenfold.cluster.ring.leaders import preferred_voters
 from tenfold.cluster.ring.placement import Planner
 from tenfold.cluster.ring.ring import hash_range
-from tenfold.cluster.ring.shard_map import data_shards, shards_on
+from tenfold.cluster.ring.shard_map import data_shards, staying_replicas
 from tenfold.cluster.ring.zones import critical_zones, zones_of
 from tenfold.cluster.telemetry.deliveries import describe_deliveries, list_backlogs, list_discarded
 from tenfold.cluster.telemetry.shards import ShardRates
@@ -43,6 +45,7 @@ from tenfold.cluster.types import META_SHARD, CatchUpPhase
 from tenfold.proto.gen import meta_pb2, node_pb2
 
 DELIVERY_LINES_MAX = 10
+SHORTFALL_SHOWN_MIN = 2  # `status` does not advise a rebalance that would give a node only one more replica.
 STATUS_COLUMNS = (
     "node",
     "zone",
@@ -58,6 +61,7 @@ STATUS_COLUMNS = (
     "cpu s",
     "trouble",
 )
+OPTIONAL_STATUS_COLUMNS = ("cpu s", "log", "pid", "peers", "memory")
 RING_COLUMNS = ("shard", "hash range", "leader", "replicas", "applied", "lag", "requests/s")
 MOVE_COLUMNS = ("shard", "from", "to", "why")
 NO_VALUE = "-"
@@ -116,7 +120,8 @@ def node_document(
     """Return one node of `status --json`. A node that did not respond has only the first few fields.
 
     `member_state` is the node's membership state in the shard map, or None if that is unknown. `all_statuses` holds the
-    statuses of all nodes, because only a shard's leader knows which replicas are catching up.
+    statuses of all nodes, because only a shard's leader knows which replicas are catching up, and only
+    its peers know that a node is cut off.
 
     In the result, `state` describes the node's process, `incarnation` grows with every start of the node, and `epoch`
     is the version of the shard map that the node knows.
@@ -130,6 +135,7 @@ def node_document(
         "pid": status.pid,
         "metrics_url": status.metrics_url or None,
     }
+    cut_off_from = cut_off_nodes(all_statuses).get(status.node, [])
     if status.reply is not None and status.reply.counters.get("disk_full"):
         document["trouble"] = DISK_FULL
     elif status.reply is not None and status.reply.lost:
@@ -142,6 +148,9 @@ def node_document(
         document["trouble"] = status.reply.clock_trouble
     elif status.trouble:
         document["trouble"] = status.trouble
+    if cut_off_from:
+        partition = f"cut off from {', '.join(cut_off_from)}"
+        document["trouble"] = f"{partition}; {document['trouble']}" if "trouble" in document else partition
     if status.reply is not None:
         reply = status.reply
         document |= {
@@ -153,6 +162,7 @@ def node_document(
             "unusable": {str(replica.shard): replica.unusable for replica in reply.replicas if replica.unusable},
             "catching_up": _catch_up_documents(status.node, all_statuses),
             "peers_up": list(reply.peers_up),
+            "cut_off_from": cut_off_from,
             "log_bytes": reply.log_bytes,
             "resident_bytes": reply.resident_bytes,
             "cpu_seconds": reply.cpu_seconds,
@@ -269,18 +279,29 @@ def moves_text(driver: node_pb2.DriverStatusReply | None) -> list[str]:
 
 
 def degraded_objects_document(statuses: Sequence[NodeStatus]) -> JsonObject:
-    """Return how many blobs have less redundancy than they should: in all, and by reason."""
+    """Return how many blobs have less redundancy than they should: in all, by reason, and how many are unreadable."""
     reasons: Counter[str] = Counter()
     for status in statuses:
         if status.reply is not None:
             reasons.update(dict(status.reply.degraded_objects))
-    return {"count": reasons.total(), "reasons": dict(sorted(reasons.items()))}
+    unreadable = sum(
+        count for reason, count in reasons.items() if reason.startswith((UNREADABLE_WITHOUT, UNRESTORABLE))
+    )
+    return {"count": reasons.total(), "reasons": dict(sorted(reasons.items())), "unreadable": unreadable}
 
 
 def degraded_objects_text(statuses: Sequence[NodeStatus]) -> list[str]:
-    """Return a line for each reason why blobs have less redundancy than they should."""
-    reasons = degraded_objects_document(statuses)["reasons"]
-    return [f"{format_count(count, 'object')} with reduced redundancy: {reason}" for reason, count in reasons.items()]
+    """Return a line for each reason why blobs are unreadable, or have less redundancy than they should."""
+    return [_describe_degraded(*pair) for pair in degraded_objects_document(statuses)["reasons"].items()]
+
+
+def _describe_degraded(reason: str, count: int) -> str:
+    objects_are = format_count(count, "object is", "objects are")
+    if reason.startswith(UNREADABLE_WITHOUT):
+        return f"{objects_are} {reason}"
+    if reason == UNRESTORABLE:
+        return f"{objects_are} unreadable: {reason}"
+    return f"{format_count(count, 'object')} with reduced redundancy: {reason}"
 
 
 def pending_reset_document(shard_map: meta_pb2.ShardMap | None, statuses: Sequence[NodeStatus]) -> JsonObject | None:
@@ -332,20 +353,31 @@ def faults_text(faults: Sequence[ActiveFault]) -> list[str]:
 
 
 def idle_text(shard_map: meta_pb2.ShardMap, driver: node_pb2.DriverStatusReply | None) -> list[str]:
-    """Return a hint about empty nodes that a rebalance would give replicas to, unless replicas are moving already.
-
-    Such a node is new, or came back after its replicas had been rebuilt elsewhere.
-    """
+    """Return the hints of `shortfall_text` about nodes that lack much, unless replicas are moving already."""
     if driver is None or driver.rebalancing or driver.moving or driver.waiting:
         return []
+    return shortfall_text(shard_map, SHORTFALL_SHOWN_MIN)
+
+
+def shortfall_text(shard_map: meta_pb2.ShardMap, shortfall_min: int = 1) -> list[str]:
+    """Return hints about the nodes that a rebalance would give their first replica, or `shortfall_min` more.
+
+    Such a node is new, or came back after its replicas had been rebuilt elsewhere. Moves in progress count as done.
+    """
     up_nodes = [member.node for member in shard_map.members if state_of(member) is MemberState.UP]
-    empty = [node for node in up_nodes if not shards_on(shard_map, node)]
-    move_targets = {move.to for move in Planner().plan(shard_map, rebalance=True).moves} if empty else set()
-    idle = [node for node in empty if node in move_targets]
-    if not idle:
-        return []
-    verb = "holds" if len(idle) == 1 else "hold"
-    return [f"{', '.join(idle)} {verb} no replicas; run `tenfold rebalance` to move some there"]
+    gains: Counter[str] = Counter()
+    for move in Planner().plan(shard_map, rebalance=True).moves:
+        gains[move.to] += 1
+        gains[move.source] -= 1
+    held = Counter(replica.node for shard in shard_map.shards for replica in staying_replicas(shard))
+    lines = [
+        f"{node} holds {format_count(held[node], 'replica')} instead of {held[node] + gains[node]}"
+        for node in up_nodes
+        if held[node] and gains[node] >= shortfall_min
+    ]
+    if empty := [node for node in up_nodes if not held[node] and gains[node] > 0]:
+        lines.append(f"{', '.join(empty)} {'holds' if len(empty) == 1 else 'hold'} no replicas")
+    return [f"{line}; run `tenfold rebalance` to move some there" for line in lines]
 
 
 def zones_text(shard_map: meta_pb2.ShardMap) -> list[str]:
@@ -427,13 +459,14 @@ def ring_documents(shard_map: meta_pb2.ShardMap, statuses: Sequence[NodeStatus],
 
     A replica's `lag` is the number of entries between its applied index and the highest commit index that any replica
     reports. The shard's `lag` is the largest of these, and its `applied_index` is the leader's. Both are null without a
-    leader.
+    leader. `trouble` is by node, as in outage_view.py.
     """
     replies = {status.node: status.reply for status in statuses if status.reply is not None}
     leader_by_shard = current_leaders(replies.values())
+    troubles = replica_troubles(shard_map, statuses)
     return [
         _shard_document(shard_map, shard, leader_by_shard.get(shard.id), replies)
-        | {"requests_per_s": round(rates[shard.id], 1)}
+        | {"requests_per_s": round(rates[shard.id], 1), "trouble": troubles[shard.id]}
         for shard in shard_map.shards
     ]
 
@@ -514,13 +547,16 @@ def _replica_document(
 def ring_row(document: JsonObject) -> list[object]:
     """Return a shard's cells for RING_COLUMNS, given its entry in `ring_documents`.
 
-    In the list of replicas, `+n4` is a learner, `-n4` is being removed, `n4!` is quarantined, and `(n4)` was not
-    reported by its node.
+    In the list of replicas, `+n4` is a learner, `-n4` is being removed, `n4!` is quarantined, `[n4]` is cut off,
+    and `(n4)` was not reported by its node.
     """
     names = []
     for replica in document["replicas"]:
         name = STAGE_MARKS[replica["stage"]] + replica["node"] + ("!" if replica["quarantine"] else "")
-        names.append(name if replica["role"] is not None else f"({name})")
+        if document["trouble"].get(replica["node"]) == CUT_OFF:
+            names.append(f"[{name}]")
+        else:
+            names.append(name if replica["role"] is not None else f"({name})")
     range_text = ""
     if document["arc"] is not None:
         first_hash, last_hash = document["arc"]

@@ -301,7 +301,7 @@ async def load(
         failure = Failure(Exit.FAILED, "interrupted")
     except (TenfoldError, Failure, OSError) as error:
         failure = error
-    output.result({"file": str(file), **json_fields, **asdict(result)}, result.summary())
+    output.report({"file": str(file), **json_fields, **asdict(result)}, result.summary())
     _warn_about_duplicates(result)
     if failure is not None:
         raise failure

@@ -20,6 +20,8 @@ from typing import Any
 from tenfold.client.blob import Blob
 from tenfold.client.core.tasks import ClientClock
 from tenfold.cluster.blobs.redundancy import (
+    UNREADABLE_WITHOUT,
+    UNRESTORABLE,
     Layout,
     ObjectName,
     Reference,
@@ -133,9 +135,8 @@ class Auditor:
         lacking = sorted({node for name in target for node in target[name] if node not in layout[name]})
         if redundancy.nodes < 0:
             if survey.silent:
-                # The drains of release 0.9.0 parse this text.
-                return f"unreadable without {', '.join(sorted(survey.silent))}"
-            return "too few intact files are left to restore the data"
+                return UNREADABLE_WITHOUT + ", ".join(sorted(survey.silent))
+            return UNRESTORABLE
         for node in lacking:
             if node in survey.silent:
                 return f"{node} does not answer"

@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from tenfold.client.cli.cluster import status_view as view
+from tenfold.cluster.blobs.redundancy import UNRESTORABLE
 from tenfold.cluster.local.launcher import Condition
 from tenfold.cluster.local.local_cluster import NodeStatus
 from tenfold.cluster.protocols import ProtocolSettings
@@ -159,6 +160,17 @@ def test_an_empty_node_gets_a_hint_to_rebalance():
     assert view.idle_text(shard_map, idle) == []
     full = first_map(bytes(16), MEMBERS, 1, 1)
     assert view.idle_text(full, idle) == [], "the only replicas are already spread evenly over other nodes"
+
+
+def test_an_unreadable_object_is_not_said_to_have_reduced_redundancy():
+    reasons = {"n3 does not answer": 2, "unreadable without n3, n4": 1, UNRESTORABLE: 3}
+    statuses = [responding("n1", degraded_objects=reasons)]
+    assert view.degraded_objects_text(statuses) == [
+        "2 objects with reduced redundancy: n3 does not answer",
+        f"3 objects are unreadable: {UNRESTORABLE}",
+        "1 object is unreadable without n3, n4",
+    ]
+    assert view.degraded_objects_document(statuses) == {"count": 6, "reasons": reasons, "unreadable": 4}
 
 
 def test_endpoints_are_listed_by_their_protocol_names():

@@ -194,3 +194,17 @@ async def test_a_stale_read_at_the_leader_says_why_it_is_not_stale_and_names_a_f
         assert summary.startswith(f"{leader} is the leader, which serves a stale read like a lease read.")
         follower = re.search(r"--node (n\d)", summary)[1]
         assert "may be out of date" in (await explain_get(cluster, b"key", "stale", follower)).summary
+
+
+async def test_an_election_is_dated_by_its_outcome_and_not_by_a_first_attempt_long_before():
+    async with ClusterWorld() as world:
+        await world.put(b"before", b"value")
+        old = await leader_name(world)
+        await world.crash(old)
+        world.partition(min(world.nodes))
+        await world.advance_time(8)
+        world.partition()
+        await leader_name(world)
+        election = last_win(await explain(world))
+        assert election.age_s < 2
+        assert next(step.text for step in election.steps if step.kind == "won").endswith(" s after its first attempt")

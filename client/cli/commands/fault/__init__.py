@@ -97,7 +97,7 @@ def _add_command(kind: Kind) -> None:
         rule = (await cluster.faults.add(Rule.from_arguments(kind, arguments.pop(target), arguments))).rule
         journal(cluster, start_s, kind.value, rule.nodes or [rule.protocol], rule.id, rule.duration_s)
         text = f"added fault {rule.id}: {rule}; it ends in {format_seconds(rule.duration_s)}, or with `tenfold heal`"
-        output.result(ActiveFault(rule, hits=0, expires_in_s=rule.duration_s).to_document(), text)
+        output.report(ActiveFault(rule, hits=0, expires_in_s=rule.duration_s).to_document(), text)
 
     *injected, _ = inspect.signature(inject).parameters.values()
     argument = inspect.Parameter(target, inspect.Parameter.KEYWORD_ONLY, annotation=target_type)
@@ -124,7 +124,7 @@ async def list_faults(cluster: ClusterHandle, output: Output) -> None:
     faults = await cluster.faults.list()
     document = {"faults": [fault.to_document() for fault in faults]}
     if not faults:
-        output.result(document, "no faults are active")
+        output.report(document, "no faults are active")
         return
     rows = [
         [fault.id, fault.kind, fault.target, fault.rule.settings, fault.hits, f"{fault.expires_in_s:.0f} s"]
@@ -146,7 +146,7 @@ async def hits(
     latest = (await cluster.faults.hits(id))[-count:]
     document = {"hits": msgspec.to_builtins(latest)}
     if not latest:
-        output.result(document, "no request has been hit")
+        output.report(document, "no request has been hit")
         return
     rows = []
     for hit in latest:
@@ -164,4 +164,4 @@ async def remove(
     """End one fault."""
     await cluster.faults.remove(id)
     journal(cluster, time.time(), "remove", rule_id=id)
-    output.result({"removed": [id]}, f"removed fault {id}")
+    output.report({"removed": [id]}, f"removed fault {id}")

@@ -70,7 +70,7 @@ async def add(
     entries = [cluster.settings.entry(node) for node in added]
     nodes = [{"node": entry.node, "zone": entry.zone, "address": cluster.addresses[entry.node]} for entry in entries]
     warnings = redundancy_text(cluster.settings.replication_factor)
-    output.result({"added": nodes, "moved": moved}, "\n".join([f"added {', '.join(added)}; {outcome}", *warnings]))
+    output.report({"added": nodes, "moved": moved}, "\n".join([f"added {', '.join(added)}; {outcome}", *warnings]))
 
 
 def _fail_if_down(shard_map: meta_pb2.ShardMap, added: list[str]) -> None:
@@ -104,7 +104,7 @@ async def drain(
         if allow_loss:
             raise typer.BadParameter("cannot be combined with --undo", param_hint="--allow-loss")
         was_leaving = await cluster.keep(node)  # Cancel the drain.
-        output.result(
+        output.report(
             {"kept": node, "was_leaving": was_leaving},
             f"cancelled the drain of {node}" if was_leaving else f"{node} was not being drained",
         )
@@ -114,7 +114,7 @@ async def drain(
     for report in reports:
         warn_about_objects(report)
     text = f"drained {node}; {format_count(moved, 'replica')} moved"
-    output.result({"drained": node, "moved": moved, **_losses_document(reports)}, text)
+    output.report({"drained": node, "moved": moved, **_losses_document(reports)}, text)
 
 
 def _losses_document(reports: list[BlobReport]) -> JsonObject:
@@ -196,7 +196,7 @@ async def remove(
         advice = "" if drain else f"; run `tenfold node remove {node} --drain` to move its replicas first"
         fail(Exit.FAILED, f"{error_name(error.code)}: {error.message}{advice}")
     data_outcome = " and deleted its data" if cluster.is_local else "; delete its directory on its host"
-    output.result({"removed": node, "moved": moved, **_losses_document(reports)}, f"removed {node}{data_outcome}")
+    output.report({"removed": node, "moved": moved, **_losses_document(reports)}, f"removed {node}{data_outcome}")
 
 
 @command(app, "list")

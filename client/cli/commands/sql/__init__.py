@@ -134,7 +134,7 @@ async def status(client: Client, cluster: ClusterHandle, output: Output) -> None
     """
     stored_state = await client.kv.get(POSTGRES_STATE_KEY)
     if stored_state is None:
-        output.result({"primary": None, "servers": []}, explain_unavailable(cluster) or NOT_STARTED)
+        output.report({"primary": None, "servers": []}, explain_unavailable(cluster) or NOT_STARTED)
         return
     state: replication.ElectionState = json.loads(stored_state.value)
     lags = await replication.query_standby_lags(build_environment(cluster))

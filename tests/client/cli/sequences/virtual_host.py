@@ -9,6 +9,7 @@ import asyncio
 import fcntl
 import os
 import random
+import resource
 import secrets
 import signal
 import time
@@ -181,6 +182,10 @@ class NodeProcess:
         return self._exit_code
 
     wait = poll
+
+    def rlimit(self, *_):
+        """`heal` lifts the limit on the size of files, which no fault here sets."""
+        return resource.RLIM_INFINITY, resource.RLIM_INFINITY
 
     def status(self):
         """Return a state in which the process does not load the host."""

@@ -1,0 +1,68 @@
+"""Says for `status` and `ring` which replicas are of no use to their shards, and why. Nothing here does any I/O.
+
+A replica's *trouble* is what follows its node's name in a sentence, such as "is down". It rests on the state of the
+node's process and on the nodes' replies. cluster/membership/contact.py decides which nodes are cut off.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from tenfold.cluster.formats.counts import join_names
+from tenfold.cluster.grouping import group_by_key
+from tenfold.cluster.handle import NodeStatus
+from tenfold.cluster.local.launcher import Condition
+from tenfold.cluster.local.lost_shards import name_shards
+from tenfold.cluster.local.node_client import current_leaders
+from tenfold.cluster.membership.contact import find_cut_off
+from tenfold.proto.gen import meta_pb2
+
+CUT_OFF = "is cut off"
+SILENT = "does not respond"
+
+
+def cut_off_nodes(statuses: Sequence[NodeStatus]) -> dict[str, list[str]]:
+    """Return each node that is cut off, with the responding nodes that it is cut off from."""
+    return find_cut_off({status.node: status.reply.lost_peers for status in statuses if status.reply is not None})
+
+
+def replica_troubles(shard_map: meta_pb2.ShardMap, statuses: Sequence[NodeStatus]) -> dict[int, dict[str, str]]:
+    """Return, for each shard, the trouble of each replica that has any, by node."""
+    cut_off = cut_off_nodes(statuses)
+    by_node = {status.node: status for status in statuses}
+    troubles: dict[int, dict[str, str]] = {}
+    for shard in shard_map.shards:
+        nodes = sorted({replica.node for replica in shard.replicas})
+        troubles[shard.id] = {}
+        for node in nodes:
+            is_cut_off = any(peer in nodes for peer in cut_off.get(node, ()))
+            if trouble := CUT_OFF if is_cut_off else _find_trouble(by_node.get(node), shard.id):
+                troubles[shard.id][node] = trouble
+    return troubles
+
+
+def _find_trouble(status: NodeStatus | None, shard: int) -> str:
+    if status is None:
+        return SILENT
+    if status.reply is None:  # On several hosts, only its silence is known of a node that counts as down.
+        return SILENT if status.condition is Condition.RUNNING or status.trouble else f"is {status.condition}"
+    if any(replica.shard == shard and replica.quarantine for replica in status.reply.replicas):
+        return "is quarantined"
+    return "is unhealthy" if status.reply.trouble else ""
+
+
+def leaderless_shards(shard_map: meta_pb2.ShardMap, statuses: Sequence[NodeStatus]) -> dict[int, dict[str, str]]:
+    """Return the result of `replica_troubles` for the shards that have no leader."""
+    leaders = current_leaders(status.reply for status in statuses if status.reply is not None)
+    return {
+        shard: troubles for shard, troubles in replica_troubles(shard_map, statuses).items() if shard not in leaders
+    }
+
+
+def leaderless_text(shard_map: meta_pb2.ShardMap, statuses: Sequence[NodeStatus]) -> list[str]:
+    """Return lines such as "no leader in shards 2, 5: n3 is down and n4 is cut off"."""
+    causes = (
+        (join_names([f"{node} {trouble}" for node, trouble in troubles.items()]) or "all replicas respond", shard)
+        for shard, troubles in leaderless_shards(shard_map, statuses).items()
+    )
+    return [f"no leader in {name_shards(shards)}: {cause}" for cause, shards in group_by_key(causes).items()]

@@ -1,0 +1,91 @@
+"""What `status`, `ring` and `heal` say about an outage, on a real `LocalCluster` in virtual time."""
+
+import asyncio
+import json
+
+import pytest
+from structlog.testing import capture_logs
+
+from tenfold.chaos.selftest.bugs.patch import patched
+from tenfold.chaos.selftest.sim.runtime.loop import SimLoop, run
+from tenfold.client.cli.cluster import lifecycle, node_control
+from tenfold.client.cli.output import Output
+from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.ring.shard_map import shards_on
+from tests.client.cli.screen import terminal
+from tests.client.cli.sequences.virtual_host import VirtualHost
+
+pytestmark = pytest.mark.long
+
+
+def run_on_cluster(directory, scenario, **settings):
+    host = VirtualHost(SimLoop(1), 1)
+
+    async def with_cluster():
+        cluster = LocalCluster(dir=directory.resolve() / "cluster", protocols=["none"], **settings)
+        await cluster.up()
+        await scenario(host, cluster)
+        await cluster.close()
+
+    async def main():
+        try:
+            await host.start_program(with_cluster())[1]
+        finally:
+            await host.close()
+
+    with patched(host.patches()), capture_logs():
+        run(host.loop, main())
+
+
+async def shown(command, cluster):
+    with terminal(80) as screen:
+        await command(cluster, Output(json_wanted=False))
+    return screen.getvalue()
+
+
+def test_status_and_ring_name_a_dead_replica_and_one_that_is_cut_off(tmp_path, capsys):
+    async def scenario(host, cluster):
+        assert "cut off" not in await shown(lifecycle.status, cluster)
+        healthy, dead, isolated = sorted(
+            replica.node for replica in (await cluster.fetch_shard_map()).shards[1].replicas
+        )
+        others = [node for node in cluster.nodes if node not in (dead, isolated)]
+        await cluster.kill(dead)
+        for node in others:
+            host.simulation.network.block(node, isolated)
+            host.simulation.network.block(isolated, node)
+        await asyncio.sleep(5)
+
+        cause = f": {dead} is down and {isolated} is cut off\n"
+        table, *_, warnings = (await shown(lifecycle.status, cluster)).split("\n\n")
+        assert warnings.startswith(f"{isolated}: cut off from {', '.join(others)}\n") and cause in warnings
+        assert "cut off" not in table
+        ring = await shown(lifecycle.ring, cluster)
+        assert f"[{isolated}]" in ring and f"({dead})" in ring and f"[{healthy}]" not in ring and cause in ring
+
+        await lifecycle.status(cluster, Output(json_wanted=True))
+        status = json.loads(capsys.readouterr().out)
+        assert status["leaderless"]["1"] == {dead: "is down", isolated: "is cut off"}
+        assert [node["node"] for node in status["nodes"] if "cut off" in node.get("trouble", "")] == [isolated]
+
+    run_on_cluster(tmp_path, scenario, nodes=5, shards=2)
+
+
+def test_heal_names_the_command_that_gives_a_node_its_share_again(tmp_path):
+    async def scenario(host, cluster):
+        async def count_replicas():
+            return len(shards_on(await cluster.fetch_shard_map(), "n3"))
+
+        assert await shown(node_control.heal, cluster) == "nothing to heal\n"
+        before = await count_replicas()
+        await cluster.kill("n3")
+        await asyncio.sleep(20)
+        left = await count_replicas()
+        assert left < before
+        started, advice = (await shown(node_control.heal, cluster)).splitlines()
+        assert started == "started n3" and advice.startswith("n3 holds ") and "`tenfold rebalance`" in advice
+        await cluster.rebalance()
+        assert await count_replicas() > left
+        assert await shown(node_control.heal, cluster) == "nothing to heal\n"
+
+    run_on_cluster(tmp_path, scenario, nodes=5, shards=4, repair_after_s=5)
