@@ -18,6 +18,8 @@ from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
+from tenfold.cluster.service_names import respell
+
 DIRECTORY = Path(__file__).resolve().parents[1] / "docs"
 """In a checkout as in a wheel, `docs` is beside this package."""
 
@@ -141,6 +143,8 @@ def _resolve_path(typed: str) -> str:
     namesakes = [name for name in path_by_name if posixpath.basename(name) == file_name]
     if wanted == file_name and len(namesakes) == 1:
         return path_by_name[namesakes[0]]
+    if (service := respell(wanted, path_by_name)) in path_by_name:
+        return path_by_name[service]
     if posixpath.isabs(wanted) or wanted.split("/")[0] == "..":
         raise NotInManual(f"{typed!r} is outside the manual; `tenfold docs` lists the names of its pages")
     similar = namesakes or get_close_matches(wanted, path_by_name)

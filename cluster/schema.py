@@ -13,6 +13,7 @@ from google.protobuf.descriptor_pb2 import FieldDescriptorProto
 
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.field_limits import bound_of, describe_range, numeric_range
+from tenfold.cluster.service_names import respell
 from tenfold.proto import gen
 
 TYPES_BY_NUMBER = FieldDescriptorProto.DESCRIPTOR.enum_types_by_name["Type"].values_by_number
@@ -35,6 +36,7 @@ def describe_schema(name: str) -> list[Row]:
     Raises InvalidArgument, listing the valid names, if there is no such file.
     """
     names = sorted(module.name.removesuffix("_pb2") for module in pkgutil.iter_modules(gen.__path__))
+    name = respell(name, names)
     if name not in names:
         raise invalid("name", f"{name[:_QUOTED_CHARS_MAX]!r}, must be one of {', '.join(names)}")
     file = importlib.import_module(f"{gen.__name__}.{name}_pb2").DESCRIPTOR

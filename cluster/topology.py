@@ -15,12 +15,13 @@ import math
 import re
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
+from itertools import combinations
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from tenfold.cluster.errors import invalid
-from tenfold.cluster.faults.durations import Duration, to_seconds
+from tenfold.cluster.faults.durations import DURATION_PATTERN, Duration, to_seconds
 from tenfold.cluster.limits import DEFAULT, Limits
 from tenfold.cluster.ring.zones import require_zone, zones_of
 
@@ -44,7 +45,7 @@ DEADLINE_TIMEOUTS = 5
 ROUND_TRIP_MS_MAX = 500
 
 ZoneRtt = str | Mapping[str, Duration]
-"""Round trips as `us:eu=10ms,us:ap=70ms`, or as a mapping such as {"us:eu": "10ms"}."""
+"""Round trips as `us:eu=10ms,us:ap=70ms`, as `20ms` for all pairs, or as a mapping such as {"us:eu": "10ms"}."""
 _PAIR_PATTERN = re.compile(r"\s*([^\s:=]+)\s*:\s*([^\s:=]+)\s*")
 
 
@@ -183,7 +184,7 @@ def parse_topology(
 ) -> Topology:
     """Return the settings of a cluster with these zones. None is the default. Raises InvalidArgument."""
     topology = Topology(
-        round_trips=() if zone_rtt is None else parse_round_trips(zone_rtt),
+        round_trips=() if zone_rtt is None else parse_round_trips(zone_rtt, zones),
         leaders=leaders or "",
         election_timeout_ms=ELECTION_TIMEOUT_MS
         if election_timeout is None
@@ -213,11 +214,15 @@ def _check_election_timeout(timeout_ms: float) -> None:
         )
 
 
-def parse_round_trips(zone_rtt: ZoneRtt) -> tuple[RoundTrip, ...]:
-    """Return the round trips in a fixed order. Raises InvalidArgument if one is malformed."""
+def parse_round_trips(zone_rtt: ZoneRtt, zones: Collection[str]) -> tuple[RoundTrip, ...]:
+    """Return the round trips of a cluster with these zones in a fixed order. Raises InvalidArgument for a bad one."""
     durations: Iterable[tuple[str, Duration]]
     if isinstance(zone_rtt, Mapping):
         durations = zone_rtt.items()
+    elif DURATION_PATTERN.fullmatch(str(zone_rtt).strip()):
+        if len(set(zones)) < 2:
+            raise invalid("zone_rtt", f"{zone_rtt} needs at least two zones, as in --zones us,eu,ap")
+        durations = [(f"{zone}:{other}", zone_rtt) for zone, other in combinations(sorted(set(zones)), 2)]
     else:
         parts = [text.partition("=") for text in str(zone_rtt).split(",") if text.strip()]
         durations = [(pair, duration) for pair, _, duration in parts]

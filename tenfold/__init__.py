@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     import typer
 
     from tenfold.client.client import Client
+    from tenfold.client.lock.arguments import LockOptions
     from tenfold.client.sync import SyncClient
     from tenfold.client.sync_cluster import SyncLocalCluster
     from tenfold.cluster.errors import (
@@ -63,6 +64,7 @@ __all__ = [
     "LeaseLost",
     "LocalCluster",
     "LockHeld",
+    "LockOptions",
     "NotFound",
     "Overloaded",
     "PermissionDenied",
@@ -82,6 +84,7 @@ __all__ = [
 
 _LAZY_EXPORTS = {
     "Client": "tenfold.client.client",
+    "LockOptions": "tenfold.client.lock.arguments",
     "SyncClient": "tenfold.client.sync",
     "SyncLocalCluster": "tenfold.client.sync_cluster",
     "Record": "tenfold.cluster.formats.record_batches",
@@ -233,10 +236,12 @@ def compose(arguments: Sequence[str], *, complete: bool = False) -> typer.Typer:
     import typer
 
     from tenfold.client.cli.typer_classes import Group
+    from tenfold.cluster.service_names import respell
 
     app = _create_root_app()
     groups = _find_groups()
     first_word = next((argument for argument in arguments if not argument.startswith("-") and argument != "help"), "")
+    first_word = respell(first_word, groups)
     if first_word not in groups:
         from tenfold.chaos import demo_command
         from tenfold.chaos.learn import command as learn

@@ -59,7 +59,10 @@ GROUPS = {
         )
     },
     # These share the cluster of tests/process/conftest.py, which each group would start again.
-    **{f"process/{stem}": "process-1" for stem in ("test_blob_commands", "test_examples", "test_inspecting")},
+    **{
+        f"process/{stem}": "process-1"
+        for stem in ("test_blob_commands", "test_examples", "test_inspecting", "test_terminal")
+    },
     **dict.fromkeys(("ui/test_page", "ui/test_services"), "commands"),
     "tidy/test_documents": "commands",
     "bench/internal/test_space": "commands",

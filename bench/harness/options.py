@@ -7,6 +7,7 @@ from collections.abc import Collection, Mapping
 from decimal import Decimal
 
 from tenfold.cluster.errors import invalid
+from tenfold.cluster.service_names import respell
 
 # The units that an option accepts: each suffix with its factor. The first named suffix is the base unit.
 MILLISECONDS = {"": 1, "ms": 1, "s": 1000}
@@ -49,7 +50,7 @@ def parse_integers(option: str, text: str, units: Mapping[str, int], low: int, h
 
 def parse_names(option: str, text: str, choices: Collection[str]) -> list[str]:
     """Return the `choices` that the list names, in the order of `choices`. Raises InvalidArgument for another name."""
-    names = [name.strip() for name in text.split(",")]
+    names = [respell(name.strip(), choices) for name in text.split(",")]
     for name in names:
         if name not in choices:
             raise invalid(option, f"{name!r} is not one of {', '.join(choices)}")

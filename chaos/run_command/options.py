@@ -20,11 +20,10 @@ from tenfold.cluster.errors import invalid
 from tenfold.cluster.faults.commands import RUN, describe_other_commands
 from tenfold.cluster.renamed import standard_fault_name, stored_fault_name
 from tenfold.cluster.ring.zones import ZONES_MIN
+from tenfold.cluster.service_names import respell
 from tenfold.cluster.topology import Topology
 
-WORKLOADS_BY_SERVICE = {"cache": "redis", "sql": "postgres"}
-"""The services whose workload has another name."""
-_SERVICE_ALIASES = {workload: f"{workload} (or {service})" for service, workload in WORKLOADS_BY_SERVICE.items()}
+_SERVICE_ALIASES = {"redis": "redis (or cache)", "postgres": "postgres (or sql)"}
 WORKLOAD_NAMES = ", ".join(_SERVICE_ALIASES.get(name, name) for name in workloads_with("workload"))
 
 
@@ -153,7 +152,7 @@ RunningCluster = Annotated[
 def parse_names(field: str, text: str, choices: Iterable[str]) -> tuple[str, ...]:
     """Split a comma-separated list of `choices` and drop duplicates. Raises InvalidArgument for the option `field`."""
     valid_names = list(choices)
-    names = tuple(dict.fromkeys(word.strip() for word in text.split(",") if word.strip()))
+    names = tuple(dict.fromkeys(respell(word.strip(), valid_names) for word in text.split(",") if word.strip()))
     if not names:
         raise invalid(field, f"the list is empty; choose from {', '.join(valid_names)}")
     if unknown := [name for name in names if name not in valid_names]:
@@ -194,8 +193,7 @@ def parse_workloads(text: str) -> tuple[str, ...]:
     if path := find_workload_file(text):
         load_model(path)  # Its mistakes are reported before anything starts.
         return (text,)
-    names = (WORKLOADS_BY_SERVICE.get(name.strip(), name) for name in text.split(","))
-    workloads = parse_names("load", ",".join(names), workloads_with("workload"))
+    workloads = parse_names("load", text, workloads_with("workload"))
     require_libraries(workloads)
     return workloads
 

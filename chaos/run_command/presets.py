@@ -12,9 +12,6 @@ from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
 import typer
 
-from tenfold.chaos.run_command.options import (
-    WORKLOADS_BY_SERVICE,
-)
 from tenfold.chaos.run_command.run import arguments_from_file, run
 from tenfold.chaos.selftest.workloads.registry import (
     is_workload_file,
@@ -25,6 +22,7 @@ from tenfold.client.cli.command import Group, command
 from tenfold.client.cli.help_page import format_help_page
 from tenfold.cluster.remote.target import target_in_environment
 from tenfold.cluster.renamed import standard_fault_name
+from tenfold.cluster.service_names import respell
 
 if TYPE_CHECKING:
     pass
@@ -59,11 +57,10 @@ class PresetGroup(Group):
         if not arguments and not context.resilient_parsing:  # The latter is shell completion.
             arguments = ["core" if target_in_environment() else "services"]
         first = arguments[0] if arguments else ""
+        names = [*self.commands, *workloads_with("workload")]
         if first.lower().endswith(SUFFIXES) or (first.startswith("--") and first != "--help"):
             arguments = ["any", *arguments]
-        elif is_workload_file(first) or (
-            first not in self.commands and first in (*workloads_with("workload"), *WORKLOADS_BY_SERVICE)
-        ):
+        elif is_workload_file(first) or (respell(first, names) not in self.commands and respell(first, names) in names):
             arguments = ["any", "--workload", *arguments]
         return arguments
 

@@ -39,8 +39,6 @@ CHOOSING_FAULTS = f"To choose a way to cause faults, see the top of `{docs_comma
 EXPECTED_COMMANDS: Mapping[str, str] = MappingProxyType(
     {
         "start": "up",
-        "key": "kv",
-        "keys": "kv",
         "init": "up",
         "create": "up",
         "shutdown": "down",

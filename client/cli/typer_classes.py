@@ -19,6 +19,7 @@ from tenfold.client.cli.overview import EXPECTED_COMMANDS, SECTIONS, SYNONYMS
 from tenfold.client.cli.plain_values import convert_plain_values
 from tenfold.cluster import renamed
 from tenfold.cluster.lazy_mapping import LazyMapping
+from tenfold.cluster.service_names import respell
 
 HELP_OPTIONS = ("--help", "-h")
 
@@ -59,6 +60,7 @@ class Group(TyperGroup):
 
     def resolve_command(self, ctx: Any, args: list[str]) -> tuple[str | None, Any, list[str]]:
         """Find the command that `args` name. If there is none, prefer advice to a suggestion by spelling."""
+        args = [respell(args[0], self.commands), *args[1:]]
         if args[0] not in self.commands and not ctx.resilient_parsing and (advice := self.advise(args[0])):
             ctx.fail(advice)
         return super().resolve_command(ctx, args)

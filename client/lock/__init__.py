@@ -42,6 +42,7 @@ from tenfold.client.lock.arguments import (
     to_lease_ttl_ms,
     to_period_ms,
     to_wait_ms,
+    with_owner_name,
 )
 from tenfold.client.lock.calls import LockCalls
 from tenfold.client.lock.held import Held, Hold, OnLost
@@ -164,16 +165,19 @@ class Lock:
         *,
         ttl: float | None = None,
         wait: Wait = "never",
+        owner: str | None = None,
         how: LockOptions = DEFAULT_LOCK_OPTIONS,
         deadline_s: float | None = None,
     ) -> Held:
         """Acquire one lock, or a group of up to 64, and keep it until `release` is called.
 
-        `ttl` is the lease duration in seconds, 10 by default. `mode` is "exclusive", "shared" or "semaphore"; `how`
-        sets further options. `wait` is "never" (the default), "forever" or a number of seconds. Waiters are served in
-        arrival order, and a wait continues through a failover. `ttl_ms` and `wait_ms` are alternatives in milliseconds,
-        where a `wait_ms` of None means forever. Passing both forms of one option raises InvalidArgument. A `mode` other
-        than "exclusive" overrides `how.mode`.
+        `ttl` is the lease duration in seconds, 10 by default. `mode` is "exclusive", "shared" or "semaphore". `owner`
+        is the holder's name as others see it, and `how` sets further options. `wait` is "never" (the default),
+        "forever" or a number of seconds. Waiters are served in arrival order, and a wait continues through a failover.
+
+        `ttl_ms` and `wait_ms` are alternatives in milliseconds, so `acquire(name, 600)` lasts 0.6 s. A `wait_ms` of
+        None means forever. Passing both forms of one option raises InvalidArgument. A `mode` other than "exclusive"
+        overrides `how.mode`.
 
         The locks of a group are acquired one by one, in the same order on every client. Others may see some of them
         held before the whole group is. A waiter that is cut off for longer than `ttl` loses its place and any part of
@@ -189,6 +193,7 @@ class Lock:
         """
         context = self._context
         ttl_ms = to_lease_ttl_ms(ttl, ttl_ms, context.limits)
+        how = with_owner_name(how, owner)
         if isinstance(names, Iterator):  # It may be needed again.
             names = check_names(names, context.limits)
         wait_ms = left_ms = to_wait_ms(wait, wait_ms, context.limits)

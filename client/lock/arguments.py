@@ -61,6 +61,15 @@ DEFAULT_LOCK_OPTIONS = LockOptions()
 """The default options: an exclusive lock, owned by the calling task."""
 
 
+def with_owner_name(how: LockOptions, owner: str | None) -> LockOptions:
+    """Return the options with the `owner` that a caller has passed separately, if any."""
+    if owner is None:
+        return how
+    if how.owner is not None:
+        raise invalid("owner", "pass it either in `how` or as a separate argument, not both")
+    return how._replace(owner=owner)
+
+
 def check_names(names: str | Iterable[str], limits: Limits) -> Sequence[str]:
     """Validate one lock name or a group of distinct names, and return them as a list."""
     if isinstance(names, str):

@@ -21,6 +21,7 @@ from tenfold.client.lock.arguments import (
     check_names,
     to_request_fields,
     to_wait_ms,
+    with_owner_name,
 )
 from tenfold.client.lock.held import Held
 from tenfold.client.lock.lease import Lease
@@ -60,18 +61,20 @@ class LockSession:
         mode: Mode = "exclusive",
         *,
         wait: Wait = "never",
+        owner: str | None = None,
         how: LockOptions = DEFAULT_LOCK_OPTIONS,
         deadline_s: float | None = None,
     ) -> Held:
         """Acquire one lock or a group under this lease. Raises LeaseLost if the lease has ended.
 
         `wait` is "never" (the default), "forever" or a number of seconds. `wait_ms` is the same limit in milliseconds,
-        where None means forever. Passing both raises InvalidArgument. `how` holds the further options, such as the
-        owner's name. A `mode` of "shared" or "semaphore" overrides `how.mode`. The default, "exclusive", counts as not
+        where None means forever. Passing both raises InvalidArgument. `owner` is the holder's name, and `how` has more
+        options. A `mode` of "shared" or "semaphore" overrides `how.mode`. The default, "exclusive", counts as not
         passed, so `how.mode` applies. The other errors are those of `Lock.acquire`.
         """
         lease = self._lease
         limits = lease.context.limits
+        how = with_owner_name(how, owner)
         if mode != DEFAULT_LOCK_OPTIONS.mode:
             how = how._replace(mode=mode)
         if how.actor is None:

@@ -65,7 +65,7 @@ class LocalCluster(MemberOperations, ClusterHandle):
       cluster of one or two nodes is unavailable while any node is down.
     - `dir` is the data directory. By default it is a temporary directory that is deleted on leaving the block.
     - `zones` are assigned to the nodes round-robin.
-    - `zone_rtt` adds round trips between zones, such as "us:eu=10ms,us:ap=70ms". It is fixed at creation.
+    - `zone_rtt` adds round trips between zones, such as "20ms" or "us:eu=10ms,us:ap=70ms". It is fixed at creation.
     - `leaders` is the zone in which the shards have their leaders while it is up. `set_leaders` changes it.
     - `election_timeout` is 200 ms to 5 s, in seconds or as a string such as "500ms". It is fixed at creation.
     - `die_with_parent` kills the nodes when the thread that started them exits, even after a SIGKILL.
@@ -158,7 +158,8 @@ class LocalCluster(MemberOperations, ClusterHandle):
             return
         stored = self.settings.founding_topology
         prefix = f"the cluster in {self.layout.root} was created with"
-        if zone_rtt is not None and parse_round_trips(zone_rtt) != stored.round_trips:
+        zones = self._zones or [entry.zone for entry in self.settings.nodes if entry.zone]
+        if zone_rtt is not None and parse_round_trips(zone_rtt, zones) != stored.round_trips:
             raise invalid("zone_rtt", f"{prefix} {stored.arguments()['zone_rtt'] or 'none'}, which cannot change")
         if election_timeout is not None and parse_election_timeout(election_timeout) != stored.election_timeout_ms:
             raise invalid("election_timeout", f"{prefix} {stored.election_timeout_ms}ms, which cannot change")

@@ -12,6 +12,7 @@ from docs.generate.markdown import code_list, paragraph, table
 from tenfold import compose
 from tenfold.client.cli.output import Exit
 from tenfold.cluster import renamed
+from tenfold.cluster.service_names import SPELLINGS
 
 COMMON_OPTIONS = ("--dir", "--deadline", "--json")
 EXIT_CODES = {
@@ -50,6 +51,12 @@ def blocks() -> Iterator[str]:
         """Commands print their result to standard output, and progress, warnings and errors to standard error. Put `--`
         before an argument that starts with a dash. `tenfold --version` prints the version."""
     )
+    yield paragraph(
+        """In a terminal, tables and reports are wrapped to its width, or to `COLUMNS`. A pipe gets each row on one
+        line."""
+    )
+    spellings = "; ".join(", ".join(f"`{spelling}`" for spelling in service) for service in SPELLINGS)
+    yield paragraph(f"Wherever a command takes the name of a service, these spellings mean the same: {spellings}.")
     top_level = [(path, command) for path, command in tree.items() if path.count(" ") == 1]
     rows = [(f"[`{path}`](#{path.replace(' ', '-')})", command.help.split("\n\n")[0]) for path, command in top_level]
     yield table(("Command", "Purpose"), rows)

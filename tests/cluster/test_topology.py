@@ -24,6 +24,12 @@ def test_round_trips_count_for_both_directions_however_they_are_written():
     assert [topology.round_trip_s("eu", zone) for zone in (*ZONES, "")] == [0.01, 0, 0, 0]
 
 
+def test_a_duration_alone_is_the_round_trip_between_all_zones():
+    assert parse_topology([*ZONES, "us"], "20ms") == parse_topology(ZONES, "us:eu=20ms,us:ap=20ms,eu:ap=20ms")
+    with pytest.raises(InvalidArgument, match="zone_rtt: 20ms needs at least two zones"):
+        parse_topology(["us"], "20ms")
+
+
 @pytest.mark.parametrize(
     ("settings", "message"),
     [

@@ -32,6 +32,7 @@ from tenfold.client.cli.output import Output, note
 from tenfold.client.client import Client
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.service_names import respell
 from tenfold.cluster.validation import require_in_range
 
 app = typer.Typer()
@@ -227,7 +228,7 @@ async def _measure_all(names: list[str], nodes: int, *, quick: bool) -> tuple[li
 def _select(only: str) -> list[str]:
     """Return the services and the shapes that the option `--only` names. Raises InvalidArgument."""
     selected: list[str] = []
-    for name in only.split(",") if only else GROUPS:
+    for name in [respell(name, NAMES) for name in only.split(",")] if only else GROUPS:
         if name not in NAMES:
             raise invalid("only", f"{name!r} is not one of {', '.join(NAMES)}")
         selected += GROUPS.get(name, [name])

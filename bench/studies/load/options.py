@@ -18,12 +18,11 @@ from tenfold.client.kv import Consistency
 from tenfold.client.stream.topics import PARTITIONS_MAX
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.limits import MIB
+from tenfold.cluster.service_names import respell
 
 CLIENTS_MAX = 1024
 STORED_BYTES_MAX = 1024 * MIB
 PERCENTAGE = re.compile(r"(?P<number>[0-9]{1,3}(?:\.[0-9]{1,9})?) ?(?P<sign>%?)")
-SERVICE_ALIASES = {"keys": "kv", "locks": "lock", "queues": "queue", "streams": "stream", "blobs": "blob"}
-"""`bench replication` calls the services by these names."""
 DISTRIBUTION_ALIASES = {"zipfian": "zipf"}
 """YCSB's own spelling."""
 
@@ -98,7 +97,7 @@ def parse_load(workload: str, options: WorkloadOptions) -> Load | FileLoad:
         refuse_options(options._asdict(), "does not apply to a workload file, which chooses its own requests")
         FileLoad(workload).read()  # A mistake in the file is reported before a cluster starts.
         return FileLoad(str(Path(workload).absolute()))
-    service = SERVICE_ALIASES.get(workload, workload)
+    service = respell(workload, WORKLOADS)
     if service not in WORKLOADS:
         raise invalid("--workload", f"{workload!r} is not one of {', '.join(WORKLOADS)}, or a file that ends in .py")
     kind = WORKLOADS[service]

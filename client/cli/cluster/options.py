@@ -13,8 +13,9 @@ Zones = Annotated[
 ZoneRtt = Annotated[
     str | None,
     typer.Option(
-        metavar="PAIRS",
-        help="Add these round trips between zones, such as us:eu=10ms,us:ap=70ms. Default: no delay.",
+        metavar="DURATION|PAIRS",
+        help="Add this round trip between all zones, such as 20ms, or these, such as us:eu=10ms,us:ap=70ms. "
+        "Default: no delay.",
     ),
 ]
 Leaders = Annotated[

@@ -6,9 +6,10 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from tenfold.client.cli.output import Exit, fail
-from tenfold.client.node_roles import find_node, is_role
+from tenfold.client.node_roles import SHARD_FINDERS, find_node, is_role
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.faults.journal import JournalEntry, append_to_journal, is_journal_kept
+from tenfold.cluster.service_names import respell
 
 if TYPE_CHECKING:
     from tenfold.cluster.handle import ClusterHandle
@@ -24,8 +25,10 @@ async def resolve_roles(cluster: ClusterHandle, names: Sequence[str]) -> list[st
     """Return the names with each role replaced by the node that has it, unless a node has the role's name."""
     nodes = []
     for name in names:
+        kind, separator, data = name.partition(":")
+        role = ("topic" if respell(kind, ["stream"]) == "stream" else respell(kind, SHARD_FINDERS)) + separator + data
         try:
-            nodes.append(await find_node(cluster, name) if is_role(name) and name not in cluster.nodes else name)
+            nodes.append(await find_node(cluster, role) if is_role(role) and name not in cluster.nodes else name)
         except TenfoldError as error:
             fail(Exit.FAILED, f"cannot aim at {name}: {error.message}")
     return list(dict.fromkeys(nodes))

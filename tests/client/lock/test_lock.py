@@ -5,6 +5,7 @@ from itertools import pairwise
 
 import pytest
 
+import tenfold
 from tenfold.client.cli.commands.lock import lock_rows
 from tenfold.client.kv.results import Put
 from tenfold.client.lock.arguments import LockOptions
@@ -35,6 +36,17 @@ async def test_lock_held_reports_the_holder_or_the_delay_and_the_time_left(clust
     (info,) = await client.lock.list()
     ((name, _, holder, *_, waiting, delay_s),) = lock_rows(info)
     assert (name, holder, waiting) == ("jobs", "", 0) and 4.0 < float(str(delay_s)) <= 5.0
+
+
+async def test_acquire_takes_an_owner_like_hold(client):
+    assert tenfold.LockOptions is LockOptions
+    await client.lock.acquire("seat", ttl=600, owner="ann", how=LockOptions(metadata="row 12"))
+    async with client.lock.session() as session:
+        await session.acquire("seat 2", owner="bob")
+        holders = [(holder.owner, holder.metadata) for info in await client.lock.list() for holder in info.holders]
+    assert holders == [("ann", b"row 12"), ("bob", b"")]
+    with refused(Code.INVALID_ARGUMENT, "^owner: pass it either"):
+        await client.lock.acquire("seat 3", owner="ann", how=LockOptions(owner="bob"))
 
 
 async def test_a_wait_times_out_on_time_and_leaves_no_lease(cluster, client, other):

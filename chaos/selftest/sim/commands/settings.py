@@ -50,7 +50,7 @@ class Settings(NamedTuple):
         from tenfold.chaos.selftest.sim.faults.schedule import ALL_KINDS, GROUPS, expand_groups, kinds_for_seed
         from tenfold.chaos.selftest.sim.faults.staged import failovers_for
         from tenfold.chaos.selftest.sim.run import REPLICATION_FACTOR, Further, Options
-        from tenfold.chaos.selftest.sim.workloads.combined import load_workload
+        from tenfold.chaos.selftest.sim.workloads.combined import load_workload, respell_workloads
         from tenfold.chaos.selftest.workloads.requirements import require_file_for_client_faults
         from tenfold.cluster.local.cluster_file import check_settings
         from tenfold.cluster.topology import parse_topology
@@ -80,7 +80,7 @@ class Settings(NamedTuple):
             self.data_shards or (FILE_SHARD_COUNTS[seed % len(FILE_SHARD_COUNTS)] if is_file else 0),
             self.clients,
             kinds=kinds,
-            workload=self.workload,
+            workload=respell_workloads(self.workload),
             replicas=replicas,
             zones=zones,
             topology=topology,

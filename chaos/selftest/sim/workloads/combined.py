@@ -22,6 +22,7 @@ from tenfold.chaos.selftest.sim.workloads.base import SimulatedWorkload, find_wo
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
 from tenfold.chaos.selftest.workloads.registry import find_workload_file, load_modules
 from tenfold.cluster.errors import invalid
+from tenfold.cluster.service_names import spellings_of
 
 ALL_RATE_PER_S = 36
 
@@ -130,12 +131,20 @@ def load_workload(names: str) -> type[SimulatedWorkload | CombinedWorkload]:
     if names == "all":
         return _combine([*all_workloads().values()], ALL_RATE_PER_S)
     classes = []
-    for name in dict.fromkeys(name.strip() for name in names.split(",")):
+    for name in dict.fromkeys(respell_workloads(names).split(",")):
         workload_class = find_workload_class(name)
         if workload_class is None:
             raise invalid("workload", f"{name!r} is not one of {', '.join(all_workloads())}, all")
         classes.append(workload_class)
     return classes[0] if len(classes) == 1 else _combine(classes, sum(part.rate_per_s for part in classes))
+
+
+def respell_workloads(names: str) -> str:
+    """Return the argument of `load_workload` with each service spelled as in the simulator's results."""
+    if find_workload_file(names):
+        return names
+    typed = [name.strip() for name in names.split(",")]
+    return ",".join(next(filter(find_workload_class, spellings_of(name)), name) for name in typed)
 
 
 def _combine(classes: Sequence[type[SimulatedWorkload]], rate_per_s: int) -> type[CombinedWorkload]:

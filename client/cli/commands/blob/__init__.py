@@ -16,6 +16,7 @@ import typer
 from tenfold.client.blob import Blob
 from tenfold.client.cli.command import DEFAULT_DIRECTORY, Dir, command, method_command
 from tenfold.client.cli.commands.blob.copying import ObjectPath, parse_object_path, plan_copies, run_copies
+from tenfold.client.cli.layout import terminal_width
 from tenfold.client.cli.lookup import report_location
 from tenfold.client.cli.output import Exit, Output, fail
 from tenfold.client.cli.values import JsonObject, format_cell, format_duration, parse_age, parse_duration, to_document
@@ -186,7 +187,12 @@ async def locate(client: Client, output: Output, where: ObjectPlace, version: Ve
         )
         for file in files
     ]
-    output.table(to_document(files), ("part", "file", "kind", "encrypted", "on", "missing on"), rows)
+    shard = client.txn.shard_of(where.bucket.encode())
+    replicas = client._router.placement.voters[shard]
+    documents = [to_document(file) | {"shard": shard, "shard_replicas": replicas} for file in files]
+    # Scripts read the files from a pipe line by line.
+    below = f"The bucket's metadata is in shard {shard}, on {' '.join(replicas)}." if terminal_width() else ""
+    output.table(documents, ("part", "file", "kind", "encrypted", "on", "missing on"), rows, below)
 
 
 @command(app)

@@ -16,15 +16,18 @@ import typer
 from msgspec.structs import asdict
 
 from tenfold.client.cache import REMOVAL_CAUSES, Cache, Settings, Stats
-from tenfold.client.cache.settings import MEMCACHED_DATABASE
+from tenfold.client.cache.settings import MEMCACHED_DATABASE, key_prefix
 from tenfold.client.cli.command import DEFAULT_DIRECTORY, Dir, command, method_command
 from tenfold.client.cli.lookup import report_location
 from tenfold.client.cli.monitor import Every, Iterations, JsonLines, Report, print_reports
 from tenfold.client.cli.output import Exit, Output, fail
+from tenfold.client.cli.places import Subject, print_places
 from tenfold.client.cli.values import Json, JsonObject, bytes_field, parse_duration, parse_text, parse_text_or_stdin
+from tenfold.cluster.validation import require_in_range
 
 if TYPE_CHECKING:
     from tenfold.client.client import Client
+    from tenfold.cluster.handle import ClusterHandle
 
 app = typer.Typer()
 
@@ -210,6 +213,23 @@ def _format_reply(reply: Json) -> str:
     if isinstance(reply, list):
         return "\n".join(map(_format_reply, reply))
     return "(nil)" if reply is None else str(reply)
+
+
+@command(app)
+async def locate(
+    cluster: ClusterHandle,
+    client: Client,
+    output: Output,
+    keys: Annotated[list[bytes], typer.Argument(metavar="KEY...", parser=parse_text, help="The keys.")],
+    db: Database = 0,
+) -> None:
+    """Show the shard, the replicas and the leader of keys, which need not exist.
+
+    All keys of a durable database are in one shard. A database that is only in memory keeps a key on the leader alone.
+    """
+    settings = await client.cache.settings()
+    prefix = key_prefix(db, settings[require_in_range("db", db, 0, len(settings) - 1)])
+    await print_places(cluster, output, [Subject({"key": key}, prefix + key) for key in keys])
 
 
 @command(app)

@@ -23,6 +23,7 @@ import typer
 from tenfold.client.cli.command import DEFAULT_DIRECTORY, Dir, command, was_passed
 from tenfold.client.cli.interrupts import clear_cancellation
 from tenfold.client.cli.output import Exit, Output, fail, note
+from tenfold.client.cli.places import Subject, print_places
 from tenfold.client.cli.values import bytes_field, parse_text, parse_text_or_stdin
 from tenfold.cluster.errors import SHOWN_NAME_CHARS_MAX, TenfoldError
 from tenfold.cluster.formats.counts import format_count
@@ -137,26 +138,7 @@ async def locate(
 
     The keys need not exist. If a key has a hash tag, as in {user1}/cart, only the tag is hashed.
     """
-    from tenfold.cluster.local.node_client import current_leaders
-    from tenfold.cluster.ring.ring import key_hash, shard_of
-    from tenfold.cluster.ring.shard_map import data_shards, get_shard, voters
-
-    shard_map = await cluster.fetch_shard_map()  # The newest map that any node reports. It needs no quorum.
-    statuses = await cluster.status()
-    replies = {status.node: status.reply for status in statuses if status.reply is not None}
-    leaders = current_leaders(replies.values())
-    documents = []
-    rows = []
-    for key in keys:
-        hash_text = f"{key_hash(key):016x}"
-        shard = shard_of(key, data_shards(shard_map))
-        replicas = [replica.node for replica in voters(get_shard(shard_map, shard))]
-        unreachable = [node for node in replicas if node not in replies]
-        place = {"hash": hash_text, "shard": shard, "replicas": replicas}
-        documents.append({**bytes_field("key", key), **place, "leader": leaders.get(shard), "unreachable": unreachable})
-        labels = " ".join(f"{node} (unreachable)" if node in unreachable else node for node in replicas)
-        rows.append((key.decode(errors="backslashreplace"), hash_text, shard, labels, leaders.get(shard, "none")))
-    output.table(documents, ("key", "hash", "shard", "replicas", "leader"), rows)
+    await print_places(cluster, output, [Subject({"key": key}, key) for key in keys])
 
 
 @command(app)

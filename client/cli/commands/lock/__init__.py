@@ -2,8 +2,7 @@
 
 A lock is held under a *lease*, which expires unless its holder renews it within the TTL. Each grant has a *fencing
 token*, a number that grows with every grant. A holder can ask for a *delay*, which keeps the lock unavailable for that
-long after its lease has expired. In the client, `LockOptions` holds the options of a request and `Held` is an acquired
-lock.
+long after its lease has expired. In the client, `Held` is an acquired lock.
 
 These commands have two exit codes besides the usual ones. If a signal interrupts the wait for a lock, the exit code is
 128 plus the signal's number. `run` exits with the code of the command that it ran.
@@ -13,31 +12,23 @@ from __future__ import annotations
 
 import os
 import socket
-import sys
-from datetime import datetime
-from itertools import count
-from json import dumps
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from tenfold.client.cli.command import command
-from tenfold.client.cli.output import Output, note
-from tenfold.client.cli.values import parse_seconds, to_document
+from tenfold.client.cli.output import Output
+from tenfold.client.cli.places import Subject, print_places
+from tenfold.client.cli.values import parse_seconds, parse_text, to_document
 
 if TYPE_CHECKING:
     from tenfold.client.client import Client
     from tenfold.client.lock.held import Held
-    from tenfold.client.lock.inspection import LockChange, LockInfo
+    from tenfold.client.lock.inspection import LockInfo
+    from tenfold.cluster.handle import ClusterHandle
 
 HOST_NAME_CHARS_MAX = 64  # Keeps the default owner within the limit for an owner's name.
 COLUMNS = ("name", "mode", "holder", "token", "remaining s", "waiting", "delay s")
-CAUSES = {
-    "released": "the previous holder released it",
-    "expired": "the previous holder's lease expired",
-    "revoked": "it was released by force or by its token",
-    "reset": "the cluster was reset",
-}
 
 app = typer.Typer()
 
@@ -83,11 +74,10 @@ async def acquire(client: Client, output: Output, name: Name, ttl: Ttl, owner: O
     if someone else holds the lock.
     """
     from tenfold.client.cli.commands.lock.signals import SignalRouter
-    from tenfold.client.lock.arguments import LockOptions
 
     async def acquire_with_full_ttl() -> Held:
         """Acquire the lock and renew its lease once, because waiting may have used up part of the TTL."""
-        held = await client.lock.acquire(name, ttl=ttl, wait=wait, how=LockOptions(owner=owner))
+        held = await client.lock.acquire(name, ttl=ttl, wait=wait, owner=owner)
         await held.renew_and_let_expire()  # Renew the lease now, and turn off its automatic renewal.
         return held
 
@@ -156,26 +146,23 @@ async def watch(
 
     Each line has the fencing token and the owner, or the word `free`. The time follows, and why the previous holder
     left. Tabs separate the fields. If stdout is not a terminal, the time and the cause go to stderr instead.
+
+    A lock is not free during the lock-delay of a holder that lost its lease, such as a killed `lock run`. stderr then
+    says how long the delay lasts, and with --json the field `delay_remaining_ms` does.
     """
-    async with client.lock.watch(name) as changes:
-        note("watching")
-        for _ in range(events) if events else count():
-            _print_change(await anext(changes), json)
+    from tenfold.client.cli.commands.lock.changes import print_changes
+
+    await print_changes(client, name, events, json_wanted=json)
 
 
-def _print_change(change: LockChange, json: bool) -> None:
-    """Print a change of holder as JSON, or as the holder or "free" with the local time and the cause."""
-    if json:
-        print(dumps(to_document(change), ensure_ascii=False), flush=True)
-        return
-    holder = f"{change.holder.token}\t{change.holder.owner}" if change.holder is not None else "free"
-    time = datetime.fromtimestamp(change.time_ms / 1000).astimezone().time().isoformat("milliseconds")
-    circumstances = f"{time}\t{CAUSES.get(change.cause, change.cause)}".rstrip()
-    if sys.stdout.isatty():
-        print(f"{holder}\t{circumstances}", flush=True)
-    else:  # Scripts compare whole lines with `free`.
-        print(holder, flush=True)
-        note(circumstances)
+@command(app)
+async def locate(
+    cluster: ClusterHandle,
+    output: Output,
+    names: Annotated[list[bytes], typer.Argument(metavar="NAME...", parser=parse_text, help="The names of the locks.")],
+) -> None:
+    """Show the hash, the shard, the replicas and the leader of locks, whether or not they are held."""
+    await print_places(cluster, output, [Subject({"name": name}, name) for name in names])
 
 
 @command(app, context_settings={"ignore_unknown_options": True})
@@ -195,7 +182,8 @@ async def run(
 
     If the lock is lost, the command's process group receives SIGTERM, and SIGKILL after --grace. No one else gets the
     lock before then, unless it was released with `tenfold lock release`. Processes that the command leaves behind are
-    stopped in the same way.
+    stopped in the same way. If this process dies, others therefore wait for --ttl, and then for a lock-delay of --grace
+    plus two seconds.
 
     A process that has changed its user, for example with sudo, cannot be stopped. In that case a warning is printed,
     and the lock is held until the process exits or the lease is lost.

@@ -21,13 +21,16 @@ from tenfold.client.cli.command import command, method_command
 from tenfold.client.cli.loading.lines import LinesFile, send_lines
 from tenfold.client.cli.monitor import Every, Iterations, JsonLines, Report, print_reports
 from tenfold.client.cli.output import Exit, Output, fail
+from tenfold.client.cli.places import Subject, print_places
 from tenfold.client.cli.values import JsonObject, bytes_field, parse_text_or_stdin, to_document
 from tenfold.client.queue import Message, Queue, State
+from tenfold.client.queue.partitions import PartitionRouter
 from tenfold.cluster.errors import SHOWN_NAME_CHARS_MAX
 from tenfold.cluster.formats.counts import format_count
 
 if TYPE_CHECKING:
     from tenfold.client.client import Client
+    from tenfold.cluster.handle import ClusterHandle
 
 SENDS_IN_FLIGHT_MAX = 64  # For `send --file`, unless the messages must stay in order.
 COLUMNS = ("queue", "ready", "in flight", "delayed", "oldest s")
@@ -295,6 +298,14 @@ async def show(client: Client, output: Output, queue: Name) -> None:
     Times are in seconds. `oldest` is how long the oldest ready message has been waiting.
     """
     output.record(await client.queue.state(queue))
+
+
+@command(app)
+async def locate(cluster: ClusterHandle, client: Client, output: Output, queue: Name) -> None:
+    """Show the shard, the replicas and the leader of each partition of a queue. The queue need not exist."""
+    keys = PartitionRouter(client.txn).compute_keys(queue, (await client.queue.state(queue)).partitions)
+    subjects = [Subject({"queue": queue, "partition": partition}, key) for partition, key in enumerate(keys)]
+    await print_places(cluster, output, subjects)
 
 
 @command(app)

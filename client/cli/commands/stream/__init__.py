@@ -24,15 +24,18 @@ from tenfold.client.cli.interrupts import suppress_interrupt
 from tenfold.client.cli.loading.lines import LinesFile, send_lines
 from tenfold.client.cli.monitor import Every, Iterations, JsonLines, Report, print_reports
 from tenfold.client.cli.output import Output, note
+from tenfold.client.cli.places import Subject, print_places
 from tenfold.client.cli.values import format_cell, parse_text, parse_text_or_stdin, to_document
 from tenfold.client.stream import RecordPosition, Stream
 from tenfold.client.stream.reader import Start
 from tenfold.client.stream.topics import PARTITIONS_MAX
-from tenfold.cluster.errors import SHOWN_CHARS_MAX, invalid
+from tenfold.cluster.errors import SHOWN_CHARS_MAX, invalid, not_found
 from tenfold.cluster.formats.counts import format_count
+from tenfold.cluster.formats.record_batches import partition_name
 
 if TYPE_CHECKING:
     from tenfold.client.client import Client
+    from tenfold.cluster.handle import ClusterHandle
 
 RECORDS_IN_FLIGHT_MAX = 20_000  # How many records of `produce --file` may await their acknowledgement.
 TOPIC_COLUMNS = ("topic", "partitions", "retention s", "retention bytes", "compacted")
@@ -87,6 +90,18 @@ Separator = Annotated[
         "--key-separator", help="Separate the key from the value on each line with this text.", show_default=False
     ),
 ]
+
+
+@command(app)
+async def locate(cluster: ClusterHandle, client: Client, output: Output, topic: Topic) -> None:
+    """Show the shard, the replicas and the leader of each partition of a topic, even if it has no leader."""
+    count = await client.stream.partition_count(topic)
+    if count is None:
+        raise not_found(f"the topic {topic!r} does not exist")
+    subjects = [
+        Subject({"topic": topic, "partition": number}, partition_name(topic, number)) for number in range(count)
+    ]
+    await print_places(cluster, output, subjects)
 
 
 @command(app, "list")
