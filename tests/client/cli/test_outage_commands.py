@@ -1,6 +1,5 @@
 """What `status`, `ring` and `heal` say about an outage, on a real `LocalCluster` in virtual time."""
 
-import asyncio
 import json
 
 import pytest
@@ -10,6 +9,7 @@ from tenfold.chaos.selftest.bugs.patch import patched
 from tenfold.chaos.selftest.sim.runtime.loop import SimLoop, run
 from tenfold.client.cli.cluster import lifecycle, node_control
 from tenfold.client.cli.output import Output
+from tenfold.cluster.local.launcher import poll_until
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.ring.shard_map import shards_on
 from tests.client.cli.screen import terminal
@@ -43,6 +43,10 @@ async def shown(command, cluster):
     return screen.getvalue()
 
 
+async def has_no_leader(cluster, shard):
+    return shard not in await cluster.leaders()
+
+
 def test_status_and_ring_name_a_dead_replica_and_one_that_is_cut_off(tmp_path, capsys):
     async def scenario(host, cluster):
         assert "cut off" not in await shown(lifecycle.status, cluster)
@@ -54,7 +58,13 @@ def test_status_and_ring_name_a_dead_replica_and_one_that_is_cut_off(tmp_path, c
         for node in others:
             host.simulation.network.block(node, isolated)
             host.simulation.network.block(isolated, node)
-        await asyncio.sleep(5)
+
+        async def is_noticed():
+            replies = [status.reply for status in await cluster.status() if status.reply is not None]
+            return all({dead, isolated} - {reply.node} <= set(reply.lost_peers) for reply in replies)
+
+        await poll_until(is_noticed, 30, "the nodes lose their peers")
+        await poll_until(lambda: has_no_leader(cluster, 1), 30, "the leader steps down")
 
         cause = f": {dead} is down and {isolated} is cut off\n"
         table, *_, warnings = (await shown(lifecycle.status, cluster)).split("\n\n")
@@ -76,12 +86,13 @@ def test_heal_names_the_command_that_gives_a_node_its_share_again(tmp_path):
         async def count_replicas():
             return len(shards_on(await cluster.fetch_shard_map(), "n3"))
 
+        async def is_replaced():
+            return await count_replicas() <= 1  # The metadata shard has a replica on each of five nodes.
+
         assert await shown(node_control.heal, cluster) == "nothing to heal\n"
-        before = await count_replicas()
         await cluster.kill("n3")
-        await asyncio.sleep(20)
+        await poll_until(is_replaced, 60, "the data shards leave n3", poll_s=0.5)
         left = await count_replicas()
-        assert left < before
         started, advice = (await shown(node_control.heal, cluster)).splitlines()
         assert started == "started n3" and advice.startswith("n3 holds ") and "`tenfold rebalance`" in advice
         await cluster.rebalance()
