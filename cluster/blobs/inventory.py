@@ -75,10 +75,15 @@ class Inventory:
         await asyncio.gather(*map(self._begin, self._readers))
         async for located in self._read_shards(ShardReader.references):
             yield located
-        # A node that answers hands all of its files over, whatever their objects are named.
-        if self.departing and self.departing not in self._answered - self.silent:
+        if self.departing and not self._has_always_answered(self.departing):
+            # A node that answers hands all of its files over. Without that, the inventory is the only guard of the
+            # drain, and must also cover the objects that a rename has moved past the first pass.
             async for located in self._read_shards(ShardReader.renamed_references):
                 yield located
+
+    def _has_always_answered(self, node: str) -> bool:
+        """Return whether `node` was asked for its files, and has answered every time."""
+        return node in self._answered and node not in self.silent
 
     async def _begin(self, reader: ShardReader) -> None:
         try:
