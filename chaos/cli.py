@@ -5,7 +5,7 @@ imported only for them. The rest of this module checks guarantees: Tenfold's own
 
 `chaos run` runs an experiment: workloads use a cluster while faults are injected, the cluster is healed (all
 faults are undone), and checkers give a verdict on the history, which is the record of all operations and faults.
-`chaos check` checks a stored history again, and `chaos nemesis` only injects faults.
+`chaos check` checks a stored history again. `chaos nemesis` only injects faults, and `chaos watch` only runs clients.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from tenfold.chaos.run_command.options import Duration, Out, Require, Seed, Verb
 from tenfold.chaos.run_command.presets import INTERRUPTED_MESSAGE, RUN_HELP, run_app
 from tenfold.chaos.run_command.run import print_verdict
 from tenfold.chaos.selftest.duration import parse_duration
-from tenfold.client.cli.command import Group, command
+from tenfold.client.cli.command import DEFAULT_DIRECTORY, Dir, Group, command
 from tenfold.client.cli.output import Exit, Output, fail, note
 from tenfold.client.cli.overview import CHOOSING_FAULTS, GUARANTEES, YOUR_PROGRAM
 from tenfold.cluster.errors import invalid
@@ -56,6 +56,28 @@ app.add_typer(
     help="Kill random nodes of a running cluster, without a workload or checks.",
     rich_help_panel=YOUR_PROGRAM,
 )
+
+
+@command(app, rich_help_panel=GUARANTEES)
+async def watch(
+    output: Output,
+    directory: Dir = DEFAULT_DIRECTORY,
+    duration: Annotated[
+        str | None, typer.Option(help="Stop after this long, such as 60s or 5m. Default: run until Ctrl-C.")
+    ] = None,
+    out: Out = None,
+    dashboard: Annotated[bool, typer.Option("--dashboard", hidden=True, help="Serve `tenfold ui`.")] = False,
+) -> int:
+    """Show what clients experience while you break a running cluster by hand.
+
+    Light clients use keys, locks, queues, streams, blobs and the cache, under names of their own. A table shows their
+    errors, the requests that wait, and lost writes. The command injects no fault into a node. At the end, it reads
+    the data back and removes it. The verdict, the report and the exit codes are those of `tenfold chaos run`.
+    """
+    from tenfold.chaos import watch_command
+
+    duration_s = None if duration is None else parse_duration(duration)
+    return await watch_command.watch(directory, duration_s, out, output, for_dashboard=dashboard)
 
 
 @command(app, rich_help_panel=GUARANTEES)

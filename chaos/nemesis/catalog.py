@@ -38,6 +38,12 @@ NODE_FAULTS: Mapping[str, type[NodeFault]] = MappingProxyType(
 )
 """The faults that a timeline can have."""
 STEPS: Mapping[str, Step] = MappingProxyType({step.name: step for fault in FAULTS.values() for step in fault.steps()})
+DOWN = Step(
+    "down", "Nothing listened at the node's address. It was killed or stopped.", Effect.KILLS, "stop", "restart"
+)
+SILENT = Step("silent", "The node did not respond. It was paused or overloaded.", Effect.FREEZES, "hang", "resume")
+OBSERVED_STEPS: Mapping[str, Step] = MappingProxyType({step.name: step for step in (DOWN, SILENT)})
+"""What `chaos watch` records of faults that it has not caused, and so cannot tell apart."""
 
 
 def fault_named(name: str) -> type[Fault]:
@@ -47,7 +53,7 @@ def fault_named(name: str) -> type[Fault]:
 
 def step_named(name: str) -> Step:
     """Return a step. One that no fault defines, such as `restart`, has no effects."""
-    return STEPS.get(standard_fault_name(name)) or Step(name)
+    return STEPS.get(standard_fault_name(name)) or OBSERVED_STEPS.get(name) or Step(name)
 
 
 def has_effect(name: str, effects: Effect) -> bool:

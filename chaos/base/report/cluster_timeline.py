@@ -73,6 +73,14 @@ class ClusterTimeline:
             term = shard.term if shard.leader else NO_TERM
             self._observe(shard.shard, shard.leader, term, sample.time_s - self.origin_s)
 
+    def forget_before(self, time_s: float) -> None:
+        """Drop the events and the periods that had ended by this time of the run."""
+        self.events = [event for event in self.events if event.time_s - self.origin_s >= time_s]
+        self._elected_s = {key: elected_s for key, elected_s in self._elected_s.items() if elected_s >= time_s}
+        for periods in self.leaderships.values():
+            while len(periods) > 1 and periods[0].end_s < time_s:
+                del periods[0]
+
     def _observe(self, shard: int, leader: str, term: int, now_s: float) -> None:
         """Extend the shard's last period, or begin another if the leader or the term changed. `leader` may be empty."""
         periods = self.leaderships[shard]

@@ -344,6 +344,8 @@ def repeat_command(header: Header) -> str:
     options = header.options
     if options.get("is_brief"):  # No flag of `chaos run` selects this.
         return "tenfold demo"
+    if "watch" in options:
+        return "tenfold chaos watch"
     file = [options["file"]] if options.get("file") else []
     words = ["tenfold", "chaos", "run", *file, "--workload", ",".join(map(shown_workload_name, workload_names(header)))]
     faults = ",".join(map(standard_fault_name, options.get("faults") or ()))

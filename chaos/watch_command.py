@@ -1,0 +1,147 @@
+"""`tenfold chaos watch`: runs a watcher, shows its figures, and reports as `chaos run` does.
+
+The dashboard runs this command with the hidden option `--dashboard` (client/ui/clients.py). The figures are then JSON
+lines, each line of stdin kills the lock's holder, and the end of stdin stops the clients.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import sys
+import time
+from contextlib import AsyncExitStack, suppress
+from pathlib import Path
+from typing import TextIO
+
+from tenfold.chaos.base.report.page import HTML_REPORT
+from tenfold.chaos.base.run_directory import create_run_directory
+from tenfold.chaos.run_command.run import print_verdict
+from tenfold.chaos.selftest.checkers.result import CheckResult
+from tenfold.chaos.selftest.history import read_history
+from tenfold.chaos.selftest.report import summary
+from tenfold.chaos.selftest.report.experiment_page import write_experiment_report
+from tenfold.chaos.watch.display import Display, JsonLines, choose_display
+from tenfold.chaos.watch.lane import wait_for
+from tenfold.chaos.watch.verdict import check_watch
+from tenfold.chaos.watch.watcher import DEADLINE_S, Watcher
+from tenfold.client.cli.lookup import connect
+from tenfold.client.cli.output import USAGE_ERROR_CODES, Exit, Failure, Output, discard_output, fail, note
+from tenfold.client.core.tasks import cancel_and_wait
+from tenfold.cluster.errors import TenfoldError, invalid
+
+HISTORY = "history.jsonl"
+REPORT = "report.md"
+INVITATION = "Break the cluster in another terminal, as with `tenfold kill leader`."
+STDIN_BYTES = 4096
+
+
+async def watch(
+    directory: Path, duration_s: float | None, out: Path | None, output: Output, *, for_dashboard: bool
+) -> int:
+    """Watch the cluster until the time is over or a signal arrives, and return the exit code."""
+    screen = sys.stderr if output.json_wanted and not for_dashboard else sys.stdout
+    async with AsyncExitStack() as stack:
+        watcher = await _start(stack, directory, for_dashboard=for_dashboard)
+        stack.push_async_callback(_remove_data, watcher)
+        results = _create_results(out)
+        _stop_on_signals(watcher)
+        if duration_s is not None:
+            stack.callback(asyncio.get_running_loop().call_later(duration_s, watcher.stopping.set).cancel)
+        if for_dashboard:
+            _obey_stdin(watcher)
+        else:
+            note(f"The clients of six services are running, under names that begin with {watcher.names.keys}.")
+            note(INVITATION)
+            note("Ctrl-C ends them with a verdict.")
+        await _run_and_show(watcher, JsonLines(screen) if for_dashboard else choose_display(screen), screen)
+        watcher.write_history(results / HISTORY)
+    return print_verdict(_check_and_report(results, watcher), output, results / REPORT)
+
+
+async def _start(stack: AsyncExitStack, directory: Path, *, for_dashboard: bool) -> Watcher:
+    """Connect and start. A cluster that is down gives the exit code of `unknown`, because 1 means a violation."""
+    try:
+        client = await stack.enter_async_context(connect(directory, DEADLINE_S))
+        watcher = Watcher(client, kills_holders=not for_dashboard)
+        await watcher.start()
+    except Failure as failure:
+        fail(Exit.UNKNOWN if failure.code == Exit.FAILED else failure.code, str(failure))
+    except TenfoldError as error:
+        if error.code in USAGE_ERROR_CODES:
+            raise
+        fail(Exit.UNKNOWN, f"the clients could not start: {error.message}")
+    return watcher
+
+
+def _create_results(out: Path | None) -> Path:
+    try:
+        results = create_run_directory(out, time.strftime("watch-%Y%m%d-%H%M%S"))
+    except OSError as error:
+        raise invalid("out", f"{error.filename}: {error.strerror}") from None
+    if not os.access(results, os.W_OK):
+        raise invalid("out", f"{results} is not writable")
+    return results
+
+
+def _stop_on_signals(watcher: Watcher) -> None:
+    """Further signals have no effect, so they cannot cut the removal of the data short."""
+    is_under_nohup = signal.getsignal(signal.SIGHUP) == signal.SIG_IGN
+    for signal_number in (signal.SIGINT, signal.SIGTERM, *(() if is_under_nohup else (signal.SIGHUP,))):
+        asyncio.get_running_loop().add_signal_handler(signal_number, watcher.stopping.set)
+
+
+def _obey_stdin(watcher: Watcher) -> None:
+    loop = asyncio.get_running_loop()
+    descriptor = sys.stdin.fileno()
+
+    def read() -> None:
+        if os.read(descriptor, STDIN_BYTES):
+            watcher.holders.kill_holder()
+        else:
+            loop.remove_reader(descriptor)
+            watcher.stopping.set()
+
+    loop.add_reader(descriptor, read)
+
+
+async def _run_and_show(watcher: Watcher, display: Display, screen: TextIO) -> None:
+    def show() -> None:
+        try:
+            display.show(watcher.take_figures())
+        except OSError:  # The terminal or the reader of the pipe has gone, which ends the run in good order.
+            discard_output(screen.fileno())
+            watcher.stopping.set()
+
+    async def keep_showing() -> None:
+        while not await wait_for(finished, display.interval_s):
+            show()
+
+    finished = asyncio.Event()
+    showing = asyncio.create_task(keep_showing(), name="display")
+    showing.add_done_callback(lambda _: watcher.stopping.set())
+    try:
+        await watcher.run()
+        finished.set()
+        await showing
+        show()
+    finally:
+        await cancel_and_wait([showing])
+        with suppress(OSError):
+            display.close()
+
+
+async def _remove_data(watcher: Watcher) -> None:
+    try:
+        await watcher.remove_data()
+    except TenfoldError as error:
+        note(f"warning: the next `tenfold chaos watch` removes what is left of the clients' data: {error.message}")
+
+
+def _check_and_report(results: Path, watcher: Watcher) -> CheckResult:
+    history = read_history(results / HISTORY)
+    check = check_watch(history, results / HISTORY)
+    summary.write_report(results / REPORT, history, check, note)
+    write_experiment_report(results / HTML_REPORT, history, check, watcher.observer.timeline)
+    return check
