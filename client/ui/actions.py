@@ -30,7 +30,7 @@ class Action(msgspec.Struct, tag_field="action", forbid_unknown_fields=True, fro
     """The base of all actions. The page sends one as JSON, with its tag in the field `action`."""
 
     def command_line(self, connection: Connection) -> str:
-        """Return the `tenfold` command that has the same effect."""
+        """Return the `tenfold` command that has the same effect, or "" if there is none."""
         raise NotImplementedError
 
     async def run(self, connection: Connection) -> str:
@@ -195,7 +195,41 @@ class Redrive(Action, tag="redrive", frozen=True):
         return f"Moved {format_count(moved, 'dead letter')} back."
 
 
-AnyAction = Kill | Pause | Resume | Restart | AddNode | Heal | InjectFault | RemoveFault | Redrive
+class StartClients(Action, tag="start-clients", frozen=True):
+    """Starts light clients of the core services."""
+
+    def command_line(self, connection: Connection) -> str:
+        return connection.command_line("chaos", "watch")
+
+    async def run(self, connection: Connection) -> str:
+        connection.clients.start()
+        return "The clients are starting."
+
+
+class StopClients(Action, tag="stop-clients", frozen=True):
+    """Stops them, as Ctrl-C does in a terminal."""
+
+    def command_line(self, connection: Connection) -> str:
+        return ""
+
+    async def run(self, connection: Connection) -> str:
+        connection.clients.stop()
+        return "The clients are stopping."
+
+
+class KillHolder(Action, tag="kill-holder", frozen=True):
+    """Stops the client that holds their lock, without a release. In a terminal, that happens by itself."""
+
+    def command_line(self, connection: Connection) -> str:
+        return ""
+
+    async def run(self, connection: Connection) -> str:
+        connection.clients.kill_holder()
+        return "Killed the holder of the lock."
+
+
+ClientsAction = StartClients | StopClients | KillHolder
+AnyAction = Kill | Pause | Resume | Restart | AddNode | Heal | InjectFault | RemoveFault | Redrive | ClientsAction
 
 
 class Button(msgspec.Struct, frozen=True):

@@ -15,6 +15,7 @@ from typing import NamedTuple, TypeVar, cast
 
 from tenfold.client.client import Client
 from tenfold.client.clusters import create_client
+from tenfold.client.ui.clients import Clients
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.faults.controller import Faults
 from tenfold.cluster.handle import ClusterHandle
@@ -56,6 +57,7 @@ class Connection:
         """The latest events about an expired or revoked lock, which the monitor adds."""
         # Only the running nodes are contacted, because a paused node would delay every call.
         self.faults = Faults(lambda: self.running, cluster.dial)
+        self.clients = Clients(directory_option)
         self._directory_option = directory_option
         self._client: Client | None = None
         self._client_target: tuple[str, dict[str, str]] | None = None  # the cluster ID and addresses of `_client`
@@ -114,7 +116,8 @@ class Connection:
         return cast("T", cache[name].value)
 
     async def close(self) -> None:
-        """Close the client and the connections for faults. The cluster's handle stays open."""
+        """Stop the clients of the page, and close the connections. The cluster's handle stays open."""
+        await self.clients.close()
         await self._close_client()
         await self.faults.close()
 

@@ -21,7 +21,16 @@ from aiohttp.typedefs import Handler
 from xxhash import xxh3_64_intdigest
 
 from tenfold.client.core.tasks import cancel_and_wait
-from tenfold.client.ui.actions import Action, AddNode, AnyAction, Heal, create_button
+from tenfold.client.ui.actions import (
+    Action,
+    AddNode,
+    AnyAction,
+    Heal,
+    KillHolder,
+    StartClients,
+    StopClients,
+    create_button,
+)
 from tenfold.client.ui.connection import Connection
 from tenfold.client.ui.explanations import Get, Put, explain_request
 from tenfold.client.ui.guard import add_security_headers, require_token
@@ -48,7 +57,7 @@ STATUS_BY_CODE = {Code.INVALID_ARGUMENT: HTTPStatus.BAD_REQUEST, Code.CONDITION_
 
 
 class PollQuery(msgspec.Struct, forbid_unknown_fields=True):
-    """The query of /api/state. `after` is the sequence number of the last update that the page has."""
+    """The query of /api/state and /api/clients. `after` is the sequence number of the page's last update."""
 
     after: int = 0
 
@@ -89,6 +98,7 @@ class Dashboard:
         app.router.add_get("/static/{token}/{name:.+}", self._get_file)
         app.router.add_get("/api/setup", self._get_setup)
         app.router.add_get("/api/state", self._get_state)
+        app.router.add_get("/api/clients", self._get_clients)
         app.router.add_get("/api/requests", self._get_requests)
         app.router.add_get("/api/locate", self._locate_key)
         app.router.add_get("/api/positions", self._get_positions)
@@ -112,7 +122,7 @@ class Dashboard:
         return web.Response(body=self._files[name], content_type=CONTENT_TYPES[Path(name).suffix], charset="utf-8")
 
     async def _get_setup(self, request: web.Request) -> web.Response:
-        """Return what is constant while the dashboard runs: the services, the targets of faults, and two buttons."""
+        """Return what is constant while the dashboard runs: the services, the targets of faults, and buttons."""
         return _json_response(
             {
                 "services": [{"name": name, "title": service.title} for name, service in SERVICES.items()],
@@ -121,13 +131,22 @@ class Dashboard:
                 "protocols": sorted(PROTOCOL_NAMES, key=lambda name: name != "native"),  # in the order of colours
                 "add_node": create_button(self._connection, "Add node", AddNode()),
                 "heal": create_button(self._connection, "Heal everything", Heal()),
+                "start_clients": create_button(self._connection, "Start clients", StartClients()),
+                "stop_clients": create_button(self._connection, "Stop clients", StopClients()),
+                "kill_holder": create_button(self._connection, "Kill the holder", KillHolder()),
             }
         )
 
     async def _get_state(self, request: web.Request) -> web.Response:
         """Wait for the next sample, and return what has happened since the page's last poll."""
         query = msgspec.convert(_parameters(request), PollQuery, strict=False)
+        self._connection.clients.note_poll()
         return _json_response(await self.monitor.wait_for_update(query.after))
+
+    async def _get_clients(self, request: web.Request) -> web.Response:
+        """Wait for the next figures of the clients that the page has started."""
+        query = msgspec.convert(_parameters(request), PollQuery, strict=False)
+        return _json_response(await self._connection.clients.wait_for_update(query.after))
 
     async def _get_requests(self, request: web.Request) -> web.Response:
         """Return the latest requests of clients, as `tenfold trace` lists them."""

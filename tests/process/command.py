@@ -78,11 +78,11 @@ def running_cluster(nodes, directory, *settings):
 
 
 @contextmanager
-def start_command(*arguments):
+def start_command(*arguments, cwd=REPOSITORY):
     """Start a command in a new session and yield its Popen. Afterwards, kill every process of that session."""
     pipe = subprocess.PIPE
     process = subprocess.Popen(
-        [*TENFOLD, *map(str, arguments)], cwd=REPOSITORY, stdin=pipe, stdout=pipe, stderr=pipe, start_new_session=True
+        [*TENFOLD, *map(str, arguments)], cwd=cwd, stdin=pipe, stdout=pipe, stderr=pipe, start_new_session=True
     )
     try:
         yield process

@@ -46,20 +46,21 @@ export function card({ title, aside, className = "" }, ...children) {
 }
 
 /** A button that runs an action of the server. It stays focusable while the action runs. */
-export function actionButton(button, { className = "", subject = "" } = {}) {
+export function actionButton(button, { className = "", subject = "", isDisabled = false } = {}) {
   const attributes = {
     type: "button",
     class: `button ${className}`,
-    title: button.command,
+    title: button.command || null,
     "aria-label": subject ? `${button.label} ${subject}` : null,
-    "aria-disabled": isRunning(button.command) ? "true" : null,
-    onclick: () => runAction(button),
+    "aria-disabled": isDisabled || isRunning(button.command) ? "true" : null,
+    onclick: isDisabled ? null : () => runAction(button),
   };
   return h("button", attributes, button.label);
 }
 
-/** A command line with a button that copies it. */
+/** A command line with a button that copies it. An action without a command leaves an empty place. */
 export function commandLine(command) {
+  if (!command) return h("span", { class: "no-command" });
   async function copy({ currentTarget: button }) {
     await navigator.clipboard.writeText(command).then(
       () => button.classList.add("copied"),

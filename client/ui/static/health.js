@@ -34,6 +34,11 @@ export function workingLeader(shard) {
   return hasMajority(shard) ? shard.leader : "";
 }
 
+/** Return what the page's own clients report about each shard that leaves their requests unanswered. */
+export function stalledShards() {
+  return (store.clients.phase !== "stopped" && store.clients.figures?.stalled) || [];
+}
+
 /** Return a sentence for each backlog between shards, and for each destination whose messages were discarded. */
 export function deliveryProblems() {
   return store.cluster.nodes.flatMap((node) => node.sample.delivery_problems);
@@ -53,6 +58,8 @@ export function clusterHealth() {
   const withoutLeader = shards.filter((shard) => !shard.leader).length;
   if (withoutMajority) return { tone: "bad", text: `${plural(withoutMajority, "shard")} without a majority` };
   if (withoutLeader) return { tone: "warning", text: `${plural(withoutLeader, "shard")} without a leader` };
+  const failing = stalledShards().filter((shard) => shard.errors).length;
+  if (failing) return { tone: "bad", text: `Requests fail in ${plural(failing, "shard")}` };
   if (notUp.length === 1) return { tone: "warning", text: `Serving, with ${notUp[0].name} ${notUp[0].status}` };
   if (notUp.length) return { tone: "warning", text: `Serving, without ${notUp.length} nodes` };
   if (faults.length) return { tone: "warning", text: `Serving, with ${plural(faults.length, "fault")}` };

@@ -16,6 +16,8 @@ export const store = {
   events: [], // oldest first
   moves: new Map(), // the latest replica move of each shard: {from, to, time}
   activity: [], // newest first: {id, command, time, outcome, message}
+  clients: { phase: "stopped", figures: null, notices: [], outcome: null }, // a ClientsUpdate; see clients.py
+  clientPoints: [], // oldest first
   connected: true,
 };
 
@@ -36,6 +38,7 @@ export function latestTime() {
 /** Poll the server without end, and call `listener` after every change of the store. */
 export async function follow(listener) {
   onChange = listener;
+  followClients();
   for (;;) {
     try {
       store.setup ??= await get("setup");
@@ -46,6 +49,21 @@ export async function follow(listener) {
     }
     redraw();
     if (!store.connected) await sleep(RETRY_MS);
+  }
+}
+
+/** The clients have a poll of their own, because a paused node delays the samples just when their figures matter. */
+async function followClients() {
+  for (;;) {
+    try {
+      store.clients = await get("clients", { after: store.clients.sequence ?? 0 });
+    } catch {
+      await sleep(RETRY_MS);
+      continue;
+    }
+    store.clientPoints.push(...store.clients.points);
+    store.clientPoints = store.clientPoints.filter((point) => point.time_s > latestTime() - HISTORY_S);
+    redraw();
   }
 }
 

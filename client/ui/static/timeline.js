@@ -4,6 +4,7 @@ import { nodeTone, shardName } from "./health.js";
 import { latestTime, store } from "./store.js";
 
 export const NO_LEADER = { label: "no leader", tone: "bad", dashed: true };
+const CLIENTS_GAP_S = 3; // A longer time without figures is not drawn.
 const ELECTIONS = ["leader elected", "postgres failed over", "postgres primary back"];
 
 /** Every protocol has its own colour, whichever others are in use. */
@@ -72,6 +73,25 @@ export function brokenConnectionsSeries(start) {
     tone: "bad",
     points: points.map((point, index) => [point.time_s, ratePerS(point, points[index - 1])]),
   };
+}
+
+/** Return the series of what the page's own clients have experienced, or none if they did not run in this period. */
+export function clientSeries(start) {
+  const points = store.clientPoints.filter((point) => point.time_s >= start);
+  const followsGap = (point, previous) => !previous || point.time_s - previous.time_s > CLIENTS_GAP_S;
+  const errorsPerS = (point, previous) =>
+    followsGap(point, previous) ? 0 : Math.max(0, point.errors - previous.errors) / (point.time_s - previous.time_s);
+  const valuesOf = (valueOf) =>
+    points.map((point, index) => {
+      const previous = points[index - 1];
+      return [point.time_s, previous && followsGap(point, previous) ? null : valueOf(point, previous)];
+    });
+  if (!points.length) return [];
+  return [
+    { label: "answered per second", tone: "good", points: valuesOf((point) => point.ok_per_s) },
+    { label: "waiting", tone: "warning", dash: 1, points: valuesOf((point) => point.waiting) },
+    { label: "errors per second", tone: "bad", dash: 2, points: valuesOf(errorsPerS) },
+  ];
 }
 
 /** Return a lane for each shard, with a span for each leader and for each time without one. */

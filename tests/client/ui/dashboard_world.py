@@ -73,7 +73,7 @@ def running_dashboard(directory, nodes, shards):
     """Start a cluster and its dashboard. Afterwards, check that Ctrl-C ends the dashboard cleanly."""
     with (
         running_cluster(nodes, directory, "--shards", shards),
-        start_command("ui", "--no-open", "--dir", directory) as process,
+        start_command("ui", "--no-open", "--dir", directory, cwd=directory.parent) as process,
     ):
         yield RunningDashboard(read_line(process).strip(), directory, process.pid)
         process.send_signal(signal.SIGINT)

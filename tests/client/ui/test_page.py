@@ -96,6 +96,73 @@ def test_killing_a_node_shows_new_leaders(ui, dashboard):
     expect_health(ui, "Healthy")
 
 
+def expect_no_clipping(ui):
+    clipped = "boxes => boxes.filter(box => box.scrollWidth > box.clientWidth).map(box => box.outerHTML.slice(0, 80))"
+    assert ui.locator("html, .clients, .clients td, .placement .scroll, .grid td").evaluate_all(clipped) == []
+
+
+def test_clients_show_a_lease_running_out_and_a_killed_node(ui, client):
+    press(ui, "Start clients")
+    expect(ui.get_by_label("Latest action")).to_contain_text("tenfold chaos watch")
+    clients = ui.get_by_role("region", name="Clients")
+    lock = clients.get_by_role("group", name="Lock")
+    press(ui, "Kill the holder")
+    expect(lock).to_contain_text(re.compile(r"The lock came free [\d.]+ s after worker-\d was killed"))
+    press(ui, "Kill n1")
+    expect(clients.get_by_label("What happened")).to_contain_text("n1 is down")
+    expect(clients.get_by_label("Stalled shards")).to_contain_text("Last outage")
+    for width in (390, 700, 1000, 1280):
+        ui.set_viewport_size({"width": width, "height": 800})
+        expect_no_clipping(ui)
+
+    press(ui, "Stop clients")
+    expect(clients.get_by_label("Verdict")).to_contain_text("verdict: ok")
+    expect(clients.locator("td[data-label=lost]")).to_have_text(["0"] * 6)
+    assert client.kv.count("tenfold-watch") == 0
+
+
+@pytest.mark.extended
+def test_an_outage_is_explained_beside_the_nodes_and_in_the_traffic_view(ui):
+    press(ui, "Start clients")
+    clients = ui.get_by_role("region", name="Clients")
+    expect(clients.get_by_role("group", name="Lock")).to_contain_text("held by")
+    press(ui, "Kill n1")
+    press(ui, "Pause n2")
+    stalls = clients.get_by_label("Stalled shards")
+    expect(stalls).to_contain_text(re.compile("failing for .* Shards 1, 2, 3: no majority: n1 is down and n2 does not"))
+    expect(stalls).to_contain_text("unreadable for now")
+    open_view(ui, "Traffic")
+    expect(ui.get_by_label("Outage")).to_contain_text(f"{SHARDS + 1} of {SHARDS + 1} shards cannot serve requests")
+    expect(ui.get_by_role("region", name="Requests of the clients")).to_contain_text("errors per second")
+    expect(ui.get_by_role("region", name="Errors per second")).not_to_contain_text("No errors")
+    open_view(ui, "Cluster")
+    press(ui, "Resume n2")
+    expect(stalls).to_contain_text("and have resumed")
+    press(ui, "Stop clients")
+    expect(clients.get_by_label("Verdict")).to_contain_text("verdict: ok")
+
+
+def test_a_banner_lists_late_deliveries_as_text_until_they_end(ui):
+    """A backlog needs a shard that is down while another is up, so it is added to the replies of the server."""
+    problems = [f"1 delivery waiting from shard 1 to shard {shard}, the oldest (to {MARKUP})" for shard in range(2, 8)]
+
+    def add_problems(route):
+        update = route.fetch().json()
+        for number, node in enumerate(update["cluster"]["nodes"]):
+            node["sample"]["delivery_problems"] += problems[2 * number : 2 * number + 2]
+        route.fulfill(json=update)
+
+    banner = ui.get_by_role("status", name="Deliveries")
+    expect(banner).to_have_count(0)
+    ui.route("**/api/state?*", add_problems)
+    expect(banner.locator(":scope > div > div")).to_have_text([*problems[:4], "and 2 more"])
+    expect_health(ui, "Serving, with undelivered messages")
+    problems.clear()
+    expect(banner).to_have_count(0)
+    expect_health(ui, "Healthy")
+    ui.unroute_all(behavior="wait")
+
+
 def explain_write(ui, key):
     """Send a write from the Explain view, and return the explanation that the page got."""
     open_view(ui, "Explain")

@@ -1,4 +1,4 @@
-// The Cluster view: the nodes, the hash ring with the key lookup, the grid of replicas, and the latest events.
+// The Cluster view: the nodes, the clients, the hash ring with the key lookup, the grid of replicas, and events.
 
 import { actionButton, card, emptyState, eventList, nodeName, statusBadge } from "../components.js";
 import { deliveryProblems, plural, shardName, workingLeader } from "../health.js";
@@ -6,6 +6,7 @@ import { keyField, lookup } from "../lookup.js";
 import { clockwiseStrip } from "../positions.js";
 import { h } from "../render.js";
 import { store } from "../store.js";
+import { clientsCard } from "./clients.js";
 import { replicaGrid } from "./grid.js";
 import { hashRing } from "./ring.js";
 
@@ -129,6 +130,7 @@ export function clusterView() {
       h("p", { class: "banner tone-bad" }, "Postgres has no primary. Its connections broke, and new ones wait."),
     deliveryBanner(),
     h("ul", { class: "nodes", "aria-label": "Nodes" }, nodes.map(nodeCard), addNode),
+    clientsCard(),
     shards.length
       ? h("div", { class: "placement" }, ringCard(), replicaGrid(lookup.location?.shard))
       : card({ title: "Shards" }, emptyState("The shards appear as soon as a node responds.")),

@@ -2,12 +2,13 @@
 
 import { formatNumber, toneClass } from "../charts.js";
 import { badge, card, nodeName, shardLink } from "../components.js";
-import { hasMajority, nodeTone } from "../health.js";
+import { hasMajority, nodeTone, stalledShards } from "../health.js";
 import { h } from "../render.js";
 import { latestTime, store } from "../store.js";
 
 const SLIDE_MS = 900;
 const FRESH_MOVE_S = 0.5;
+const INITIALS = { leader: "L", follower: "F", candidate: "C", moving: "→", absent: "×" }; // for narrow cells
 
 /** Return the CSS class and the text of a replica's chip. */
 function describeReplica(replica) {
@@ -36,10 +37,10 @@ function replicaChip(shard, replica) {
     "span",
     {
       class: `chip ${className} ${toneClass(nodeTone(replica.node))}`,
-      title: lag || null,
+      title: lag ? `${text}, ${lag}` : text,
       created: (element) => slideIn(element, shard, replica.node),
     },
-    h("span", { class: "role" }, text),
+    h("span", { class: "role", "data-initial": INITIALS[className] }, text),
     lag && h("span", { class: "lag" }, `−${formatNumber(replica.lag)}`),
   );
 }
@@ -48,6 +49,8 @@ function shardState(shard) {
   const move = store.moves.get(shard.shard);
   if (!hasMajority(shard)) return badge("no majority", "bad");
   if (!shard.leader) return badge("no leader", "warning");
+  const stalled = stalledShards().find((candidate) => candidate.shard === shard.shard);
+  if (stalled) return stalled.errors ? badge("failing", "bad") : badge("waiting", "warning");
   if (move) return h("span", { class: "move" }, `${move.from ?? "new"} → ${move.to}`);
   return h("span", { class: "muted" }, `term ${shard.term}`);
 }
@@ -78,7 +81,8 @@ function shardRow(shard, isSelected, highestRate) {
 export function replicaGrid(selectedShard) {
   const { nodes, shards } = store.cluster;
   const headings = nodes.map((node) => h("th", { key: node.name, scope: "col" }, nodeName(node.name)));
-  const rateHeading = h("th", { scope: "col", title: "Without Redis and Memcached commands" }, "requests/s");
+  const rateAttributes = { scope: "col", class: "rate-heading", title: "Without Redis and Memcached commands" };
+  const rateHeading = h("th", rateAttributes, "requests/s");
   const highestRate = Math.max(...shards.map((shard) => shard.requests_per_s));
   const grid = h(
     "table",
@@ -93,5 +97,6 @@ export function replicaGrid(selectedShard) {
   return card(
     { title: "Replicas", aside: h("span", { class: "muted" }, "−12 means 12 log entries behind the leader") },
     h("div", { class: "scroll", tabindex: 0 }, grid),
+    h("p", { class: "muted grid-legend" }, "L leader · F follower · C candidate · → moving · × no reply"),
   );
 }

@@ -3,16 +3,19 @@
 import { get } from "../api.js";
 import { LaneChart, TimeChart, formatClock, formatDuration, formatNumber, toneClass } from "../charts.js";
 import { badge, card, chart, emptyState, eventList, segmented, table } from "../components.js";
+import { plural, stalledShards, workingLeader } from "../health.js";
 import { h } from "../render.js";
-import { redraw, store } from "../store.js";
+import { latestTime, redraw, store } from "../store.js";
 import {
   NO_LEADER,
   brokenConnectionsSeries,
+  clientSeries,
   leaderLanes,
   protocolSeries,
   protocolTone,
   timeAxis,
 } from "../timeline.js";
+import { startClientsButton } from "./clients.js";
 
 const WINDOWS = [
   [60, "1 min"],
@@ -35,6 +38,7 @@ const TRACING = [
   [true, "Live"],
   [false, "Paused"],
 ];
+const OPERATIONS_WINDOW_S = 10; // as in monitor.py
 const EVENTS_SHOWN = 200;
 const FAILOVER_EVENTS_SHOWN = 2; // the latest loss of a primary, and its end
 const NO_REQUESTS = "No requests in this period";
@@ -59,6 +63,44 @@ export function requestsChart(axis, height) {
   return chart(TimeChart, options, { ...axis, series: protocolSeries(axis.start, "requests_per_s", 0) });
 }
 
+/** Return whether clients may have had errors since `start` that no node has counted. */
+function wasDisturbed(start) {
+  const points = store.points.filter((point) => point.time_s >= start);
+  const clientPoints = store.clientPoints.filter((point) => point.time_s >= start);
+  return (
+    points.some((point) => point.faults.length || point.leaders.includes("")) ||
+    clientPoints.at(-1)?.errors > clientPoints[0]?.errors
+  );
+}
+
+/** Warn that the nodes' figures leave out the requests that an outage affects. */
+function outageBanner() {
+  const { nodes, shards } = store.cluster;
+  const failing = stalledShards().filter((shard) => shard.errors);
+  const isUnavailable = (shard) => !workingLeader(shard) || failing.some((other) => other.shard === shard.shard);
+  const unavailable = shards.filter(isUnavailable).length;
+  if (!unavailable && nodes.some((node) => node.status === "up")) return null;
+  const subject = unavailable ? `${unavailable} of ${plural(shards.length, "shard")}` : "The cluster";
+  return h(
+    "div",
+    { class: "banner outage tone-bad", role: "alert", "aria-label": "Outage" },
+    h(
+      "p",
+      {},
+      h("b", {}, `${subject} cannot serve requests. `),
+      "Those requests wait or fail in their clients, so the nodes' counts of errors and latency leave them out.",
+    ),
+    startClientsButton(),
+  );
+}
+
+function clientsChartCard(axis) {
+  const series = clientSeries(axis.start);
+  const options = { label: "Requests of the clients", height: 170 };
+  const aside = h("span", { class: "muted" }, "measured by the clients of the Cluster view");
+  return series.length > 0 && card({ title: options.label, aside }, chart(TimeChart, options, { ...axis, series }));
+}
+
 function errorsCard(axis) {
   const series = [...protocolSeries(axis.start, "errors_per_s", 0), brokenConnectionsSeries(axis.start)].filter(
     ({ points }) => points.some(([, value]) => value),
@@ -68,11 +110,11 @@ function errorsCard(axis) {
     .slice(-FAILOVER_EVENTS_SHOWN)
     .map((event) => `${formatClock(event.time_s)} ${event.text}.`);
   // Only the nodes count errors, and a client also fails if it reaches none or gives up waiting.
-  const wasDisturbed = failovers.length > 0 || axis.bands.length > 0;
-  const empty = wasDisturbed ? "Clients may have had errors that no node saw" : "No errors in this period";
+  const mayMissErrors = failovers.length > 0 || wasDisturbed(axis.start);
+  const empty = mayMissErrors ? "Clients may have had errors that no node saw" : "No errors in this period";
   const options = { label: "Errors per second", height: 170 };
   return card(
-    { title: options.label },
+    { title: options.label, aside: h("span", { class: "muted" }, "only those that a node returned") },
     sentences.length > 0 &&
       h(
         "div",
@@ -91,11 +133,11 @@ function latencyCard(axis) {
   );
 }
 
-function operationRow(traffic) {
+function operationRow(traffic, mayMissErrors) {
   const protocol = h("span", { class: `node-name ${toneClass(protocolTone(traffic.protocol))}` }, traffic.protocol);
   const figures = [
     formatNumber(traffic.requests_per_s),
-    formatNumber(traffic.errors_per_s),
+    mayMissErrors && !traffic.errors_per_s ? "unknown" : formatNumber(traffic.errors_per_s),
     formatDuration(traffic.p50_s),
     formatDuration(traffic.p99_s),
   ];
@@ -110,6 +152,8 @@ function operationRow(traffic) {
 
 function operationsCard() {
   const { operations } = store.cluster;
+  const mayMissErrors = wasDisturbed(latestTime() - OPERATIONS_WINDOW_S);
+  const rows = operations.map((traffic) => operationRow(traffic, mayMissErrors));
   const columns = [
     "Protocol",
     "Operation",
@@ -118,8 +162,8 @@ function operationsCard() {
   return card(
     { title: "Operations", aside: h("span", { class: "muted" }, "last 10 seconds") },
     operations.length
-      ? h("div", { class: "scroll short", tabindex: 0 }, table(columns, operations.map(operationRow)))
-      : emptyState("No client has sent a request in the last 10 seconds."),
+      ? h("div", { class: "scroll short", tabindex: 0 }, table(columns, rows))
+      : emptyState("No node has answered a request in the last 10 seconds."),
   );
 }
 
@@ -176,6 +220,8 @@ export function trafficView() {
   const axis = timeAxis(choices.windowS);
   const leaderOptions = { label: "Leader of each shard", laneHeight: 20, empty: "No node has responded yet" };
   return [
+    outageBanner(),
+    clientsChartCard(axis),
     card({ title: "Requests per second", aside: chooser("Period", "windowS", WINDOWS) }, requestsChart(axis, 200)),
     h("div", { class: "halves" }, errorsCard(axis), latencyCard(axis)),
     h("div", { class: "halves" }, operationsCard(), eventsCard()),
