@@ -24,7 +24,7 @@ from tenfold.chaos.selftest.models.loading import BUILT_IN, find_model
 from tenfold.chaos.selftest.report.experiment_page import verdict_heading, write_experiment_report
 from tenfold.chaos.selftest.verdict import EXIT_CODES, check_history, workload_names
 from tenfold.chaos.selftest.workloads.registry import is_workload_file
-from tenfold.chaos.watch.verdict import check_watch, is_of_watcher
+from tenfold.chaos.watch.verdict import check_watch
 from tenfold.client.cli.output import Output, note
 from tenfold.cluster.errors import invalid
 
@@ -60,7 +60,7 @@ def check_experiment(history: History, path: Path, model: str | None, page: Path
         if page is not None:
             raise invalid("page", f"{path} only lists the groups of a run; pass the history of one group")
         return check_groups(history.header, path)
-    check = check_watch(history, path) if is_of_watcher(history) else check_history(history, path)
+    check = check_watch(history, path) if history.header.is_of_watcher else check_history(history, path)
     if page is not None:
         with counting_from(check.zero_s):
             if is_of_file:

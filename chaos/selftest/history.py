@@ -55,6 +55,8 @@ MISMATCH = "VERSION_MISMATCH"
 """The error of a compare-and-set that found another version. It is definite, and `version` is the version found."""
 INTERRUPTED = "interrupted"
 """The last event of the nemesis if a signal has ended the run."""
+WATCHER_OPTION = "watch"
+"""The option in the header that marks a history of `chaos watch`. Its value is a `Summary` of `watch/journal.py`."""
 
 NEVER_NS = 1 << 62
 """A time after every event."""
@@ -94,6 +96,11 @@ class Header(msgspec.Struct):
     """The options of the run, such as its workloads and faults."""
     cluster: dict[str, Json] = {}
     """The layout of the cluster at the start, such as its nodes and the replicas of each shard."""
+
+    @property
+    def is_of_watcher(self) -> bool:
+        """Whether `chaos watch` has written the history, so that its faults were observed and no seed repeats them."""
+        return WATCHER_OPTION in self.options
 
 
 class LockFacts(msgspec.Struct, omit_defaults=True, gc=False):

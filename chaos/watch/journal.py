@@ -19,9 +19,9 @@ import msgspec
 from tenfold.chaos.selftest.history import (
     CLUSTER,
     NEMESIS,
+    WATCHER_OPTION,
     Event,
     EventType,
-    Header,
     History,
     Json,
     LockFacts,
@@ -29,11 +29,9 @@ from tenfold.chaos.selftest.history import (
     make_header,
 )
 from tenfold.chaos.watch.meter import Meter
-from tenfold.chaos.watch.totals import Totals, count_totals
+from tenfold.chaos.watch.totals import GET, Totals, count_totals
 from tenfold.cluster.errors import TenfoldError
 
-WATCH_OPTION = "watch"
-"""The key of the header's options that marks the history of a watcher. Its value is a `Summary`."""
 WINDOW_S = 300
 DROPPED_AT_ONCE_NS = 2 * 10**9
 FAULTS_KEPT_LONGER_NS = 10 * 10**9
@@ -207,8 +205,8 @@ class Journal:
             round(1000 * self.meter.longest_outage_s, 1),
             list(unchecked),
         )
-        options = {"loads": list(self.meter.services), WATCH_OPTION: msgspec.to_builtins(summary)}
-        header: Header = make_header(seed, options, {**cluster, "replicas": self._replicas_for_header()})
+        options = {"loads": list(self.meter.services), WATCHER_OPTION: msgspec.to_builtins(summary)}
+        header = make_header(seed, options, {**cluster, "replicas": self._replicas_for_header()})
         operations = self._pinned | {op.invoked: op for filed in self._filed for op in filed.operations}
         events = [*_operation_events(operations.values()), *self._fault_events(), *self._moves]
         events.sort(key=lambda event: event.time)  # It is stable, so events of the same instant keep their order.
@@ -252,10 +250,10 @@ def _operation_events(operations: Iterable[Operation]) -> Iterator[Event]:
         if position == operation.invoked:
             operation.process = processes.pop() if processes else next(numbers)
             event = Event(0, operation.invoked_ns, operation.process, "invoke", operation.f)
-            event.value = None if operation.f == "get" else operation.value
+            event.value = None if operation.f == GET else operation.value
         else:
             event = Event(0, operation.done_ns, operation.process, operation.type, operation.f, error=operation.error)
-            event.value = operation.value if operation.f == "get" else None
+            event.value = operation.value if operation.f == GET else None
             event.version = operation.version
             event.held = operation.held
             event.lock = None if operation.lock_reply is NO_LOCK else operation.lock_reply

@@ -98,7 +98,7 @@ class Lane:
         finally:
             self.has_warmed_up.set()
             for written in self._kept:
-                self._journal.file(written.write)
+                self._file(written.write)
 
     async def _step(self) -> None:
         if not self._is_open:
@@ -127,7 +127,7 @@ class Lane:
         elif isinstance(error, NotFound):
             self._is_open = False
         if write.type == "fail":
-            self._journal.file(write)
+            self._file(write)
         else:
             self._kept.append(_Written(item, write))
 
@@ -147,12 +147,12 @@ class Lane:
         self._is_unreadable = await self._journal.send(read, request()) is not None
         is_as_written = read.value == item.name or (read.value is None and write.type != "ok")
         if self._is_unreadable or (is_as_written and not is_final):
-            self._journal.file(read)
+            self._file(read)
             return not self._is_unreadable
         read.final = True
         self._kept.remove(written)
         self._suspects = max(0, self._suspects - 1)
-        self._journal.file(write, read)
+        self._file(write, read)
         if is_final:  # Stores remove the oldest items, so one from the middle is left to a later removal.
             self._read_back.append(item)
         if not is_as_written:
@@ -191,11 +191,17 @@ class Lane:
             self._shard = item.shard
         return self._journal.begin(self.service, f, item.name, item.shard, value)
 
+    def _file(self, *operations: Operation) -> None:
+        if self._may_forget:  # It visits each shard so rarely that a report would overstate that shard's outage.
+            for operation in operations:
+                operation.shard = None
+        self._journal.file(*operations)
+
     async def _send_and_file(self, f: str, item: Item | None, request: Awaitable[None]) -> bool:
         """Send a request that no checker needs, and return whether it succeeded. Without an item, it has no shard."""
         operation = self._begin(f, item) if item else self._journal.begin(self.service, f, self.service, None)
         error = await self._journal.send(operation, request)
-        self._journal.file(operation)
+        self._file(operation)
         return error is None
 
 

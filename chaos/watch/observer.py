@@ -131,7 +131,8 @@ class Observer:
         restarted = {event.node for event in sample.events if event.name == NODE_RESTARTED}
         for name, fault in list(self._node_faults.items()):
             node = self._nodes.get(name)
-            if node is None or node.state is NodeState.UP or STEPS[node.state].name != fault.step:
+            # A node that is down and then does not respond is starting, which is no further fault.
+            if node is None or node.state is NodeState.UP or (node.state, fault.step) == (NodeState.DOWN, SILENT.name):
                 self._node_faults.pop(name).end_ns = self._journal.now_ns()
                 if node is not None and node.state is NodeState.UP:
                     self._announce(f"{name} {'has restarted' if name in restarted else 'responds again'}.", Tone.GOOD)

@@ -7,8 +7,7 @@ from collections.abc import Iterator, Sequence
 import msgspec
 
 from tenfold.chaos.selftest.checkers.fault_periods import find_fault_periods
-from tenfold.chaos.selftest.checkers.fault_reach import FaultReach
-from tenfold.chaos.selftest.checkers.occasions import RISKS
+from tenfold.chaos.selftest.checkers.occasions import NodeFaults
 from tenfold.chaos.selftest.history import History, Operation
 
 PUT = "put"
@@ -37,15 +36,14 @@ class Totals(msgspec.Struct, frozen=True):
 def count_totals(history: History) -> Totals:
     """Count the history of one service."""
     operations = history.operations
-    reach = FaultReach(history)
-    faults = [fault for fault in find_fault_periods(history) if fault.step.effects & RISKS]
+    faults = NodeFaults(history)
+    earliest_start_ns = {fault.injected_ns: fault.start_ns for fault in find_fault_periods(history)}
 
     def has_met_fault(write: Operation, read: Operation) -> bool:
-        """A fault began between `start_ns` and `injected_ns`, when the observer noticed it."""
+        """A fault began some time before the observer noticed it, and the write must be older than that."""
         return any(
-            reach.has_hit(write.shard or 0, fault.start_ns, fault.step, fault.target.split(", "), fault.cut_links)
-            for fault in faults
-            if write.done_ns <= fault.start_ns and fault.injected_ns <= read.invoked_ns
+            write.done_ns <= earliest_start_ns.get(noticed_ns, 0) and noticed_ns <= read.invoked_ns
+            for noticed_ns in faults.times_ns(write.shard)
         )
 
     pairs = list(_pair_with_final_reads(operations))

@@ -16,10 +16,10 @@ from tenfold.chaos.selftest.checkers.fault_periods import find_reported_faults
 from tenfold.chaos.selftest.checkers.injected_faults import injected_faults
 from tenfold.chaos.selftest.checkers.register import DURABLE, check_registers
 from tenfold.chaos.selftest.checkers.result import CheckResult, Witness, build_result, summary_figures, verdict_for
-from tenfold.chaos.selftest.history import History, HistoryError
+from tenfold.chaos.selftest.history import WATCHER_OPTION, History, HistoryError
 from tenfold.chaos.selftest.verdict import combine_results
 from tenfold.chaos.watch.figures import LOCK, TITLES
-from tenfold.chaos.watch.journal import WATCH_OPTION, Summary
+from tenfold.chaos.watch.journal import Summary
 from tenfold.chaos.watch.lock_check import assess_lock, find_conflicts, find_endless_leases
 from tenfold.chaos.watch.totals import GET, PUT, Totals, count_totals
 
@@ -28,16 +28,12 @@ NO_FAULT = "no fault was observed; run `tenfold kill leader` in another terminal
 NO_OCCASION = "kill, pause or partition a node while the clients run"
 
 
-def is_of_watcher(history: History) -> bool:
-    return WATCH_OPTION in history.header.options
-
-
 def check_watch(history: History, path: Path) -> CheckResult:
     """Check the history that was read from `path`. Raises HistoryError if it is malformed."""
     try:
-        summary = msgspec.convert(history.header.options[WATCH_OPTION], Summary)
+        summary = msgspec.convert(history.header.options[WATCHER_OPTION], Summary)
     except msgspec.ValidationError as error:
-        raise HistoryError(1, f"options.{WATCH_OPTION}: {error}") from None
+        raise HistoryError(1, f"options.{WATCHER_OPTION}: {error}") from None
     faults = len(injected_faults(history.faults)) + summary.dropped_faults
     checks = {
         service: _check_service(service, history.for_workload(service), path, summary.dropped.get(service, Totals()))

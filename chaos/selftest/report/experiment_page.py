@@ -100,7 +100,7 @@ def write_experiment_report(path: Path, history: History, check: CheckResult, ti
             "As the clients saw them. A shaded band is a fault.",
             element("h3", "Requests per second"),
             page.chart(LineChart("Requests per second", throughput)),
-            _explain_failures(requests),
+            _explain_failures(requests, history.header),
             element("h3", "Latency"),
             page.chart(LineChart("Latency", latency, is_latency=True)),
         ),
@@ -133,17 +133,18 @@ def summary_section(check: CheckResult) -> Html:
     )
 
 
-def _explain_failures(requests: Sequence[Operation]) -> Html | None:
+def _explain_failures(requests: Sequence[Operation], header: Header) -> Html | None:
     """Return the most common errors of the failed requests, or None if no request failed."""
     errors = Counter(request.error or "no error code" for request in requests if counts_as_failed(request))
     if not errors:
         return None
     counts = (f"{shorten(error, ERROR_CHARACTERS_MAX)} ({count:,})" for error, count in errors.most_common(ERRORS_MAX))
-    return element(
-        "p.muted",
-        f"A failed request had no effect. The most common errors were {', '.join(counts)}. Workloads provoke some on "
-        "purpose, for example by competing for a lock or by writing with an old token.",
-    )
+    text = f"A failed request had no effect. The most common errors were {', '.join(counts)}."
+    if not header.is_of_watcher:
+        text += (
+            " Workloads provoke some on purpose, for example by competing for a lock or by writing with an old token."
+        )
+    return element("p.muted", text)
 
 
 def _heading(
@@ -299,10 +300,13 @@ def _unexplained_outages_section(history: History) -> Html | None:
         return None
     shown = outages[:FINDINGS_MAX]
     rows = [(format_time(outage.start_ns / 1e9), outage.part, format_duration(outage.seconds)) for outage in shown]
+    remark = "a lower --rate then avoids them. The guarantee cluster-available limits how long they may last."
+    if history.header.is_of_watcher:
+        remark = "so does a node that loads a service for its first request."
     return section(
         "Slow replies between faults",
         f"A workload waited {LONG_OUTAGE_MS} ms or more for a reply while no fault was active. A busy host causes such "
-        "waits, and a lower --rate then avoids them. The guarantee cluster-available limits how long they may last.",
+        f"waits, and {remark}",
         details(
             format_count(len(outages), "wait"),
             table(["time", "requests", "wait"], rows, ("wait",)),
@@ -331,7 +335,9 @@ def _run_section(header: Header, check: CheckResult) -> Html:
     rows += [(f"skipped: {standard_fault_name(kind)}", reason) for kind, reason in skipped.items()]
     return section(
         "Repeat this run",
-        "The seed fixes the workload and the schedule of faults. How they interleave depends on the machine.",
+        "The faults were caused by hand, and have to be repeated by hand."
+        if header.is_of_watcher
+        else "The seed fixes the workload and the schedule of faults. How they interleave depends on the machine.",
         element("pre", repeat_command(header)),
         element("p.muted", "To check the recorded history again:"),
         element("pre", shlex.join(["tenfold", "chaos", "check", check.result.history])),
@@ -344,7 +350,7 @@ def repeat_command(header: Header) -> str:
     options = header.options
     if options.get("is_brief"):  # No flag of `chaos run` selects this.
         return "tenfold demo"
-    if "watch" in options:
+    if header.is_of_watcher:
         return "tenfold chaos watch"
     file = [options["file"]] if options.get("file") else []
     words = ["tenfold", "chaos", "run", *file, "--workload", ",".join(map(shown_workload_name, workload_names(header)))]

@@ -6,7 +6,7 @@ import { plural, shardName } from "../health.js";
 import { h } from "../render.js";
 import { store } from "../store.js";
 
-const NOTICES_SHOWN = 4;
+const NOTICES_SHOWN = 3;
 const REASONS_SHOWN = 3;
 const SHARDS_NAMED_MAX = 6;
 const VERDICT_TONES = { ok: "good", violation: "bad", unknown: "warning" };
@@ -123,6 +123,8 @@ function outcomeBanner({ verdict, reason, report }) {
 
 function figuresPanel(figures, isLive) {
   const forgotten = figures.forgotten ? `${plural(figures.forgotten, "key")} forgotten, as it may` : "no key forgotten";
+  const { lock, stalled, last_outage: lastOutage } = figures;
+  const shownAbove = isLive ? [!lock.is_dead && lock.last_expiry, !stalled.length && lastOutage] : [];
   return h(
     "div",
     { class: "client-figures" },
@@ -139,8 +141,8 @@ function figuresPanel(figures, isLive) {
       "div",
       { class: "client-story" },
       isLive && stalledShards(figures),
-      isLive && lockPanel(figures.lock),
-      noticeList(store.clients.notices),
+      isLive && lockPanel(lock),
+      noticeList(store.clients.notices.filter((notice) => !shownAbove.includes(notice.text))),
     ),
   );
 }

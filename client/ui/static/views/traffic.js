@@ -137,7 +137,7 @@ function operationRow(traffic, mayMissErrors) {
   const protocol = h("span", { class: `node-name ${toneClass(protocolTone(traffic.protocol))}` }, traffic.protocol);
   const figures = [
     formatNumber(traffic.requests_per_s),
-    mayMissErrors && !traffic.errors_per_s ? "unknown" : formatNumber(traffic.errors_per_s),
+    mayMissErrors && !traffic.errors_per_s ? "?" : formatNumber(traffic.errors_per_s),
     formatDuration(traffic.p50_s),
     formatDuration(traffic.p99_s),
   ];
