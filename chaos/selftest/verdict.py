@@ -32,6 +32,7 @@ from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee, Gu
 from tenfold.chaos.selftest.checkers.leaders import was_starved
 from tenfold.chaos.selftest.checkers.losses import explain_loss
 from tenfold.chaos.selftest.checkers.node_exceptions import NODES_CLEAN
+from tenfold.chaos.selftest.checkers.occasions import with_advice_on_victims
 from tenfold.chaos.selftest.checkers.outages import find_outages, find_unexplained_outages
 from tenfold.chaos.selftest.checkers.result import (
     CheckResult,
@@ -297,6 +298,7 @@ def check_workload(name: str, spec: WorkloadSpec, history: History, path: Path) 
     assessments = [
         msgspec.structs.replace(row, name=full_names[row.name]) for row in check.guarantees if row.name in full_names
     ]
+    assessments = with_advice_on_victims(assessments, history)
 
     def witnesses() -> Iterator[Witness]:
         for witness in check.witnesses():

@@ -11,15 +11,19 @@ from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterable
 
+from msgspec import structs
+
 from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.selftest.checkers.fault_reach import FaultReach, damages_only_blobs
+from tenfold.chaos.selftest.checkers.guarantees import Assessment
 from tenfold.chaos.selftest.checkers.injected_faults import Injection, find_injections
 from tenfold.chaos.selftest.history import NEVER_NS, History, Operation
 from tenfold.cluster.types import META_SHARD
 
 ADD_KILLS = "add --faults kill, or raise --duration"
 """The advice for a guarantee that needs such a fault."""
+AIM_AT_DATA = "no fault hit a replica of its data; aim one at `leader`, or raise --duration"
 
 RISKS = Effect.TAKES_DOWN | Effect.STOPS_CLEANLY | Effect.LOSES_DATA
 ANY_EFFECT = ~Effect.NONE
@@ -51,6 +55,11 @@ class NodeFaults:
 
     def __len__(self) -> int:
         return len(self._hits)
+
+    @property
+    def have_all_missed(self) -> bool:
+        """Whether nodes were stopped or cut off, but none that had data."""
+        return not self._hits and not all(damages_only_blobs(fault.step) for fault in self._candidates)
 
     def _has_hit(self, fault: Injection, shard: int | None) -> bool:
         return self._has_blob_files if damages_only_blobs(fault.step) else self._reach.has_hit(fault, shard)
@@ -86,6 +95,13 @@ class NodeFaults:
     def count_after(self, operations: Iterable[Operation]) -> int:
         """Count the operations that succeeded during or after a fault, so that they could have shown its damage."""
         return sum(op.type == "ok" and op.done_ns >= self.first_ns(op.shard) for op in operations)
+
+
+def with_advice_on_victims(rows: list[Assessment], history: History) -> list[Assessment]:
+    """Return the rows without the advice to add kills, if there were such faults and they only missed the data."""
+    if not any(row.evidence == ADD_KILLS for row in rows) or not NodeFaults(history).have_all_missed:
+        return rows
+    return [structs.replace(row, evidence=AIM_AT_DATA) if row.evidence == ADD_KILLS else row for row in rows]
 
 
 def faults_of_service(history: History, service: str, effects: Effect = RISKS) -> NodeFaults:

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tenfold.chaos.selftest.checkers.occasions import NodeFaults
+from tenfold.chaos.selftest.checkers.occasions import ADD_KILLS, AIM_AT_DATA, NodeFaults
 from tenfold.chaos.selftest.history import Event, Operation
 from tenfold.chaos.selftest.scenarios.findings import check_scenario
 from tenfold.chaos.selftest.scenarios.scenario import InBackground
@@ -55,6 +55,11 @@ def test_a_register_needs_a_fault_of_its_own_shard(workload, node, result):
 @pytest.mark.parametrize(("workload", "result"), [("kv", "not-exercised"), ("blob", "held")])
 def test_damage_to_the_files_of_blobs_is_an_occasion_only_for_blobs(workload, result):
     assert results(placed(put_and_get(), "5-6 blob-file-deletion n2", workload))[f"{workload}-durable"] == result
+
+
+@pytest.mark.parametrize(("story", "advice"), [("", ADD_KILLS), ("5-6 kill n1", AIM_AT_DATA)])
+def test_the_advice_says_that_the_faults_have_missed_the_data(story, advice):
+    assert check_history(placed(put_and_get(), story), Path()).guarantees[0].evidence == advice
 
 
 def test_a_history_that_does_not_place_its_replicas_counts_every_fault():
