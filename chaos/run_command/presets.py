@@ -14,6 +14,7 @@ import typer
 
 from tenfold.chaos.run_command.run import arguments_from_file, run
 from tenfold.chaos.selftest.workloads.registry import (
+    SEPARATE_WORKLOADS,
     is_workload_file,
     load_modules,
     workloads_with,
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
     pass
 
 INTERRUPTED_MESSAGE = "interrupted; undoing the faults"
-ALL_SERVICES = ",".join(workloads_with("workload"))
+ALL_SERVICES = ",".join(name for name in workloads_with("workload") if name not in SEPARATE_WORKLOADS)
 ALL_INFRASTRUCTURE_FAULTS = "kill,pause,cut,latency,slow-disk,full,clock,kill-all,power"
 RUN_HELP = (
     "Check Tenfold's guarantees, or your own workload file, under faults.\n\n"
@@ -130,7 +131,7 @@ CLUSTER_PRESETS = (
 
         Nodes are killed, paused, partitioned and slowed down, their disks fill up and their clocks jump. Then all of
         them are killed at once, and lose power. The workloads run in small groups, each for --duration, so that the
-        host is not overloaded. This takes about 30 minutes.
+        host is not overloaded. This takes about 30 minutes. Only `connected` is left out.
         """,
         defaults=(
             ("load", ALL_SERVICES),

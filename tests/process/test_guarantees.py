@@ -29,6 +29,14 @@ def run_chaos(out, *options):
     return process.returncode, results, (stderr + stdout).decode()
 
 
+@pytest.mark.extended
+def test_connected_services_agree(tmp_path):
+    options = "--workload", "connected", "--nodes", 5, "--shards", 4, "--duration", "20s"
+    code, results, output = run_chaos(tmp_path, *options)
+    assert (code, results["connected-agree"]) == (0, "held"), output
+    assert "continued beside a shard without a majority" in output
+
+
 def planted_runs():
     names_by_run = defaultdict(list)
     for workload in HEADINGS_BY_WORKLOAD:

@@ -69,6 +69,9 @@ class FaultPhase:
         phases = iter(fault_phases(options))
         if options.is_crowded:
             await asyncio.sleep(WARM_UP_S)
+        if "kill" in options.faults:
+            for workload in self.workloads:
+                await workload.stage_kills(self.nemesis)
         ambush = self._create_ambush()
         if options.has_schedule:
             self.progress(next(phases))

@@ -45,6 +45,16 @@ class Call(Generic[R_co]):
         return Violated(f"`{self}` {problem}", since_ns=since_ns)
 
 
+class ForeignCall(Call[object]):
+    """Stands in a violation for a call that is not one method of Tenfold's client. It cannot be made."""
+
+    def __init__(self, description: str) -> None:
+        self.name = description
+
+    def __str__(self) -> str:
+        return self.name
+
+
 def show(value: object) -> str:
     if inspect.isroutine(value):
         return value.__name__

@@ -127,17 +127,25 @@ class Receipts:
         """Stop expecting the items so far, because the consumer was told that it has lost its position."""
         self._excused.update(self._ledger.writes)
 
-    async def complete(self) -> None:
-        """Wait for the remaining items, once all writes have ended. Raises Violated."""
+    def find_missing(self) -> Violated | None:
+        """Return the violation that it would be if the acknowledged items that are still missing never came."""
+        if not (missing := self._missing(list(self._ledger.writes))):
+            return None
+        count = format_count(len(missing), f"acknowledged {self._ledger.noun}")
+        return self.call.violated(f"never gave {count}, first {missing[0]!r}", self._last_right_ns(missing[0]))
 
-        async def find_missing() -> Violated | None:
-            if not (missing := self._missing(list(self._ledger.writes))):
-                return None
-            count = format_count(len(missing), f"acknowledged {self._ledger.noun}")
-            return self.call.violated(f"never gave {count}, first {missing[0]!r}", self._last_right_ns(missing[0]))
-
-        await self._journey.eventually(find_missing)
+    def check_refused(self) -> None:
+        """Raise Violated if an item has arrived whose write had definitely failed."""
         for item, write in self._ledger.writes.items():
             if write.refusal and item in self._received:
                 problem = f"gave {item!r}, although its write had failed with the definite error {write.refusal}"
                 raise self.call.violated(problem, write.sent_ns)
+
+    async def complete(self) -> None:
+        """Wait for the remaining items, once all writes have ended. Raises Violated."""
+
+        async def find_missing() -> Violated | None:
+            return self.find_missing()
+
+        await self._journey.eventually(find_missing)
+        self.check_refused()

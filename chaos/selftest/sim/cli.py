@@ -95,7 +95,7 @@ Workload = Annotated[
     str,
     typer.Option(
         help="Run your own workload file, FILE.py, or these comma-separated workloads: kv, append, bank, blob, cache, "
-        "items, kafka, lock, queue, search, sql, stream or all."
+        "items, kafka, lock, queue, search, sql, stream or all. The workload connected runs alone, and is not in all."
     ),
 ]
 Nodes = Annotated[

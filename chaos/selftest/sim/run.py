@@ -261,14 +261,16 @@ class Run:
         self.rng = random.Random(f"{options.seed}/knobs")
         # A profile may keep the clients idle, which would leave a guarantee without its occasions.
         profile = MIXED if options.assesses_guarantees else profile_for_seed(options.seed)
-        nodes = options.nodes or max(options.replicas, profile.nodes or self.rng.choice(NODE_COUNTS))
-        shards = options.shards or profile.shards or self.rng.choice(SHARD_COUNTS)
         workload_class = load_workload(options.workload)
+        nodes = options.nodes or max(
+            options.replicas, workload_class.nodes or profile.nodes or self.rng.choice(NODE_COUNTS)
+        )
+        shards = options.shards or workload_class.shards or profile.shards or self.rng.choice(SHARD_COUNTS)
         self.limits = LIGHT_LIMITS if options.is_light else DEFAULT
         if not options.shipped_limits:
             ranges = MappingProxyType({**profile.ranges, **workload_class.ranges})
             self.limits = draw_limits(self.rng, ranges=ranges)
-            if options.part:
+            if options.part or workload_class.is_staged:
                 self.limits = limits_for_sequences(self.limits)
             if options.part == "scenarios":
                 self.limits = dataclasses.replace(self.limits, **BACKGROUND_WORK)
@@ -303,9 +305,8 @@ class Run:
         if options.is_light:
             self.cluster.sidecar_factories.append(ExpiryTimer)
         recorders = [part.recorder for part in self.workload.parts]
-        self.nemesis = Nemesis(
-            self.cluster, recorders, counts_occasions=options.assesses_guarantees or options.part == "scenarios"
-        )
+        has_scenarios = options.part == "scenarios" or self.workload.is_staged
+        self.nemesis = Nemesis(self.cluster, recorders, counts_occasions=options.assesses_guarantees or has_scenarios)
         self._service = ServiceOracle(self.cluster, self.nemesis.target.failover_unit_s)
         self._final_reads_started = False
         self._check_interval_s = FILE_CHECK_INTERVAL_S if is_workload_file(options.workload) else CHECK_INTERVAL_S
@@ -452,7 +453,7 @@ class Run:
 
     def _assessed_parts(self) -> list[SimulatedWorkload]:
         """Return the workloads whose guarantees the result lists."""
-        if self.options.assesses_guarantees or self.options.part:
+        if self.options.assesses_guarantees or self.options.part or self.workload.is_staged:
             return self.workload.parts
         has_scenarios = self.options.scenarios is Further.AFTERWARDS
         return [part for part in self.workload.parts if has_scenarios and part.name in CORE_SERVICES]
@@ -523,7 +524,7 @@ class Run:
             monitor = self.loop.create_task(self._monitor(), name="oracles")
             monitor.add_done_callback(lambda _: clients.cancel())  # a violation stops the clients at once
             try:
-                if self.options.part == "scenarios":
+                if self.options.part == "scenarios" or (self.workload.is_staged and "kill" in self.options.kinds):
                     await self._stage_failovers(monitor)
                 self._schedule_faults()
                 await self._wait_for_end_of_faults(monitor)
@@ -621,6 +622,7 @@ class Run:
         """
         await self._service.close()
         await self.nemesis.heal()
+        self.workload.parts[0].on_faults_ended()
         if not is_workload_file(self.options.workload):  # A user's steps get only the faults that were asked for.
             quorum = self._reduce_to_minimal_quorum()
             await self._converge(str(quorum), lambda: describe_unconverged(self.cluster, quorum), monitor)

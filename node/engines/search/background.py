@@ -114,7 +114,7 @@ class SearchTasks(background.BackgroundTasks):
         attachments = _read_attachments(applied)
         obsolete = [key for key, task in self._tasks.items() if key not in attachments or task.done()]
         await cancel_and_wait([self._tasks.pop(key) for key in obsolete])
-        for attachment in attachments - self._tasks.keys():
+        for attachment in sorted(attachments - self._tasks.keys()):
             # Imported late because it loads the whole client, which few nodes need.
             attached = await load_module("tenfold.node.engines.search.attached")
             self._tasks[attachment] = asyncio.create_task(attached.sync_index(host, attachment.index_name))

@@ -24,7 +24,9 @@ TWO_GROUPS = Options(workloads=("kv", "elastic"))
 def test_every_workload_is_in_one_small_group_whose_faults_suit_its_guarantees():
     options = Options(workloads=tuple(ALL_SERVICES.split(",")), faults=tuple(ALL_INFRASTRUCTURE_FAULTS.split(",")))
     groups = plan_groups(options).values()
-    assert sorted(name for group in groups for name in group.workloads) == sorted(workloads_with("workload"))
+    assert sorted(name for group in groups for name in group.workloads) == sorted(
+        {*workloads_with("workload")} - {"connected"}
+    )
     for group in groups:
         assert len(group.workloads) <= GROUP_SIZE_MAX and len(set(group.workloads) & set(HEAVY_WORKLOADS)) <= 1
         guarantees = guarantees_of(group.workloads)

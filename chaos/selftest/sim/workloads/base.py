@@ -84,6 +84,10 @@ class SimulatedWorkload:
     """The limits that are always drawn for this workload, with their ranges; see `knobs.draw_limits`."""
     extra_fault_kinds: tuple[str, ...] = ()
     """The kinds of faults that seeds add to the usual ones if this workload runs alone."""
+    is_staged = False
+    """Whether it consists of scenarios. It then runs alone, with the shipped limits of requests, and stages faults."""
+    nodes = shards = 0
+    """The size of its cluster, unless an option sets one. With 0, the seed decides."""
     rate_per_s = 50
     timeout_s = 120.0
     """How long the workload may take to start, to stop, or to make its final reads."""
@@ -180,6 +184,9 @@ class SimulatedWorkload:
     def create_clients(self, context: WorkloadContext, /) -> BaseWorkload:
         """Create the object that issues the workload's operations."""
         return self.adapter.create(context)
+
+    def on_faults_ended(self) -> None:
+        """The cluster begins to recover, which can take a minute. The clients are stopped only after that."""
 
     def stop(self) -> None:
         """Make the clients start no further operation. The task that `start` returned ends after the last one."""

@@ -20,7 +20,7 @@ from tenfold.chaos.selftest.sim.faults.profiles import FaultProfile, LimitRanges
 from tenfold.chaos.selftest.sim.oracles.failures import Failure
 from tenfold.chaos.selftest.sim.workloads.base import SimulatedWorkload, find_workload_class
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
-from tenfold.chaos.selftest.workloads.registry import find_workload_file, load_modules
+from tenfold.chaos.selftest.workloads.registry import SEPARATE_WORKLOADS, find_workload_file, load_modules
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.service_names import spellings_of
 
@@ -28,9 +28,10 @@ ALL_RATE_PER_S = 36
 
 
 def all_workloads() -> dict[str, type[SimulatedWorkload]]:
-    """Import every workload, and return those that can be simulated."""
+    """Import the workloads, and return those that `all` simulates."""
     names = [name for name, module in load_modules("workload").items() if module.WORKLOAD.simulated]
-    classes = {name: find_workload_class(name) for name in (*names, *load_modules("simulation"))}
+    names += load_modules("simulation")
+    classes = {name: find_workload_class(name) for name in names if name not in SEPARATE_WORKLOADS}
     return {name: workload_class for name, workload_class in classes.items() if workload_class is not None}
 
 
@@ -52,6 +53,8 @@ class CombinedWorkload:
     classes: Sequence[type[SimulatedWorkload]]
     ranges: LimitRanges
     extra_fault_kinds: tuple[str, ...] = ()
+    is_staged = False
+    nodes = shards = 0
     rate_per_s: int
     """The default total rate of operations, which is divided equally among the workloads."""
 
@@ -134,8 +137,12 @@ def load_workload(names: str) -> type[SimulatedWorkload | CombinedWorkload]:
     for name in dict.fromkeys(respell_workloads(names).split(",")):
         workload_class = find_workload_class(name)
         if workload_class is None:
-            raise invalid("workload", f"{name!r} is not one of {', '.join(all_workloads())}, all")
+            raise invalid(
+                "workload", f"{name!r} is not one of {', '.join([*all_workloads(), *SEPARATE_WORKLOADS])}, all"
+            )
         classes.append(workload_class)
+    if len(classes) > 1 and (staged := [part.name for part in classes if part.is_staged]):
+        raise invalid("workload", f"the simulator runs {staged[0]} alone; name no other workload")
     return classes[0] if len(classes) == 1 else _combine(classes, sum(part.rate_per_s for part in classes))
 
 

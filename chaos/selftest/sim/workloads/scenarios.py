@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from types import SimpleNamespace
 from typing import NamedTuple
@@ -20,7 +20,7 @@ from tenfold.chaos.nemesis.schedules.staged import TimelineProbes
 from tenfold.chaos.selftest.bugs.patch import Patch
 from tenfold.chaos.selftest.checkers.guarantees import Assessment
 from tenfold.chaos.selftest.checkers.result import verdict_for
-from tenfold.chaos.selftest.history import PROBE, Event
+from tenfold.chaos.selftest.history import PROBE, Event, Recorder
 from tenfold.chaos.selftest.scenarios.findings import Findings, check_scenario
 from tenfold.chaos.selftest.scenarios.runner import ScenarioRunner
 from tenfold.chaos.selftest.scenarios.scenario import OnFailover, Scenario
@@ -54,6 +54,70 @@ class Programme(NamedTuple):
     has_clock_faults: bool
 
 
+class SimulatedStage:
+    """Adds the `sidecars`, which are keys of `FileServices`, and the clients' process to a cluster before it starts."""
+
+    def __init__(
+        self,
+        cluster: SimCluster,
+        recorder: Recorder,
+        seed: int,
+        sidecars: Iterable[str],
+        *,
+        has_clock_faults: bool = False,
+        configure_client: Callable[[Client], None] = lambda client: None,
+    ) -> None:
+        self._cluster = cluster
+        self._configure_client = configure_client
+        self._services = FileServices(cluster)
+        self._services.start(sidecars)
+        cluster.add_client_processes(1)
+        (self._process,) = cluster.client_processes
+        self._client_numbers = itertools.count()
+        self.stage = Stage(
+            recorder,
+            self._create_client,
+            cluster.shards,
+            seed,
+            has_clock_faults=has_clock_faults,
+            is_simulated=True,
+            start=partial(cluster.loop.start, self._process),
+            background_pause_s=BACKGROUND_PAUSE_S,
+            own_addresses=self._own_addresses,
+        )
+
+    def _create_client(self, deadline_s: float) -> Client:
+        name, addresses = f"scenarios/{next(self._client_numbers)}", list(self._cluster.network.names)
+        client = self._cluster.client(name, addresses, self._process.clock, deadline_s=deadline_s, limits=DEFAULT)
+        self._configure_client(client)
+        return client
+
+    def _own_addresses(self, protocol: str) -> dict[str, str]:
+        addresses = {name: f"{host.ip}:{REDIS_PORT}" for name, host in self._cluster.hosts.items()}
+        return {
+            name: at for name, at in addresses.items() if protocol == "redis" and self._cluster.network.server_at(at)
+        }
+
+    def wall_clock(self) -> float:
+        return WALL_START_MS / 1000 + self._cluster.loop.now
+
+    @property
+    def patches(self) -> list[Patch]:
+        return [
+            *self._services.patches(self.stage.seed, self.wall_clock),
+            Patch(transactions, "time", SimpleNamespace(time_ns=lambda: 0)),
+            Patch(chunks, "REPLICATED_CHUNK_BYTES", CHUNK_BYTES),
+            Patch(bodies, "CHUNK_BYTES", CHUNK_BYTES),
+        ]
+
+    async def open(self, runner: ScenarioRunner) -> asyncio.Task[None]:
+        """Let the journeys prepare their data once all shards have leaders, and return the task that runs them."""
+        while not all(map(self._cluster.leader, range(self._cluster.shards + 1))):
+            await asyncio.sleep(POLL_S)
+        await self.stage.start(runner.open(), "scenarios")
+        return self._cluster.loop.create_task(runner.run(), name="load")
+
+
 class SimulatedScenarios(SimulatedWorkload):
     """Runs scenarios in place of a workload."""
 
@@ -64,43 +128,17 @@ class SimulatedScenarios(SimulatedWorkload):
     def __init__(self, cluster: SimCluster, programme: Programme, duration_s: float) -> None:
         super().__init__(cluster, programme.seed, MIXED, clients=1, rate_per_s=1, duration_s=duration_s)
         self._programme = programme
-        self._services = FileServices(cluster)
-        for service in dict.fromkeys(scenario.guarantee.service for scenario in programme.scenarios):
-            self._services.start(SIDECARS_BY_SERVICE.get(service, ()))
-        cluster.add_client_processes(1)
-        (self._process,) = cluster.client_processes
-        self._client_numbers = itertools.count()
-        self._stage = Stage(
-            self.recorder,
-            self._create_client,
-            cluster.shards,
-            programme.seed,
-            has_clock_faults=programme.has_clock_faults,
-            is_simulated=True,
-            start=partial(cluster.loop.start, self._process),
-            background_pause_s=BACKGROUND_PAUSE_S,
-            own_addresses=self._own_addresses,
+        names = dict.fromkeys(scenario.guarantee.service for scenario in programme.scenarios)
+        sidecars = [sidecar for name in names for sidecar in SIDECARS_BY_SERVICE.get(name, ())]
+        self._simulated = SimulatedStage(
+            cluster, self.recorder, programme.seed, sidecars, has_clock_faults=programme.has_clock_faults
         )
+        self._stage = self._simulated.stage
         self._driver = ScenarioRunner(self._stage, programme.scenarios)
-
-    def _create_client(self, deadline_s: float) -> Client:
-        name, addresses = f"scenarios/{next(self._client_numbers)}", list(self.cluster.network.names)
-        return self.cluster.client(name, addresses, self._process.clock, deadline_s=deadline_s, limits=DEFAULT)
-
-    def _own_addresses(self, protocol: str) -> dict[str, str]:
-        addresses = {name: f"{host.ip}:{REDIS_PORT}" for name, host in self.cluster.hosts.items()}
-        return {
-            name: at for name, at in addresses.items() if protocol == "redis" and self.cluster.network.server_at(at)
-        }
 
     @property
     def patches(self) -> list[Patch]:
-        return [
-            *self._services.patches(self._seed, lambda: WALL_START_MS / 1000 + self.cluster.loop.now),
-            Patch(transactions, "time", SimpleNamespace(time_ns=lambda: 0)),
-            Patch(chunks, "REPLICATED_CHUNK_BYTES", CHUNK_BYTES),
-            Patch(bodies, "CHUNK_BYTES", CHUNK_BYTES),
-        ]
+        return self._simulated.patches
 
     @property
     def operations(self) -> int:
@@ -108,10 +146,7 @@ class SimulatedScenarios(SimulatedWorkload):
         return 0
 
     async def start(self) -> asyncio.Task[None]:
-        while not all(map(self.cluster.leader, range(self.cluster.shards + 1))):
-            await asyncio.sleep(POLL_S)
-        await self._stage.start(self._driver.open(), "scenarios")
-        return self.cluster.loop.create_task(self._driver.run(), name="load")
+        return await self._simulated.open(self._driver)
 
     async def stage_failovers(self, nemesis: Nemesis) -> None:
         await StagedFailovers(self.cluster, nemesis, self._driver.failovers, self._seed).run(self._programme.failovers)

@@ -23,13 +23,16 @@ from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import msgspec
 
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.selftest.history import MISMATCH, EventFields, EventType, Json, Recorder, make_header
 from tenfold.cluster.errors import Code, TenfoldError
+
+if TYPE_CHECKING:
+    from tenfold.chaos.nemesis.runner import Nemesis
 
 BACKGROUND_OPERATIONS = ("renew", "resend")
 """A lock client sends these by itself, so neither the progress nor the summary counts them as operations."""
@@ -138,6 +141,9 @@ class BaseWorkload:
     async def run(self) -> None:
         """Run the clients. Return when `stop` was called and every operation has ended."""
         raise NotImplementedError
+
+    async def stage_kills(self, nemesis: Nemesis) -> None:
+        """Inject and undo faults of its own, before all others. It is called if the run may kill nodes."""
 
     async def before_rounds(self, effects: Effect) -> None:
         """Prepare for the rounds of a fault with these effects. The clients are running."""

@@ -59,6 +59,8 @@ def extended(*values):
         *(long("sql", seed) for seed in (2, 5, 6)),
         *(extended("sql", seed) for seed in (3, 4, *range(7, PROFILE_CYCLE + 1))),
         long("search", 1),
+        long("connected", 1),
+        *(extended("connected", seed) for seed in range(2, 7)),
         long("append", 1),
         *(extended("append", seed) for seed in range(2, 7)),
         *(extended("bank", seed) for seed in (77, 115, 348, 355)),

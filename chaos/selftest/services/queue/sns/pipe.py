@@ -43,6 +43,9 @@ class Publisher:
                 Attributes={"RawMessageDelivery": "true"},
             )
 
+    async def delete_topic(self, topic: str) -> None:
+        await self._aws.call(self._client.delete_topic, TopicArn=self._arns[topic])
+
     async def publish(self, topic: str, items: Sequence[str]) -> None:
         """Publish the items as one batch. In a FIFO topic, an item's group is the part before its last dot.
 

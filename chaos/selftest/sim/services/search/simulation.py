@@ -39,14 +39,17 @@ class Commit(NamedTuple):
 
     seq: int
     hits: HitsById
+    versions: dict[str, int]
 
+
+NO_COMMIT = Commit(seq=0, hits={}, versions={})
 
 Commits = dict[Path, Commit]
 """The last commit of each index. Like files, it outlives a crash of the node."""
 
 
 class MemoryIndex:
-    """An index that supports only searches by ID. It implements `IndexProtocol` in place of tantivy's `ShardIndex`.
+    """An index that can only list and search by ID. It implements `IndexProtocol` in place of `ShardIndex`.
 
     As there, changes become searchable and durable only with a commit. A new instance resumes from the last commit
     that `commits` holds for `path`.
@@ -57,9 +60,10 @@ class MemoryIndex:
     def __init__(self, commits: Commits, path: Path, definition: JsonObject) -> None:
         self._commits = commits
         self._path = path
-        self.committed_seq, committed = commits.get(path, Commit(seq=0, hits={}))
+        self.committed_seq, committed, versions = commits.get(path, NO_COMMIT)
         self._added_seq = self.committed_seq
         self._documents = dict(committed)
+        self._versions = dict(versions)
         self.update_definition(definition)
 
     def update_definition(self, definition: JsonObject) -> bool:
@@ -81,6 +85,7 @@ class MemoryIndex:
             if row.source is not None:
                 hits = (*hits, {"_id": row.id, "_seq_no": row.seq, "_source": msgspec.Raw(row.source)})
             self._documents[row.id] = hits
+            self._versions[row.id] = row.version
 
     def try_add_inline(self, rows: Sequence[DocumentRow]) -> bool:
         """Return False to decline the fast path, so that the indexer calls `add`."""
@@ -89,7 +94,7 @@ class MemoryIndex:
     def commit(self, seq: int) -> None:
         """Make everything added so far searchable and durable. The caller has added all changes up to `seq`."""
         self.committed_seq = max(seq, self.committed_seq, self._added_seq)
-        self._commits[self._path] = Commit(self.committed_seq, dict(self._documents))
+        self._commits[self._path] = Commit(self.committed_seq, dict(self._documents), dict(self._versions))
 
     def stop_idle_writer(self) -> None:
         """Do nothing: there are no threads or files."""
@@ -105,9 +110,13 @@ class MemoryIndex:
         return None
 
     def answer(self, body: bytes) -> bytes:
-        """Answer an `ids` query for one document from the last commit."""
-        (document_id,) = msgspec.json.decode(body)["query"]["ids"]["values"]
-        committed = self._commits[self._path].hits
+        """Answer an `ids` query for one document from the last commit, or `match_all` with all versions."""
+        query = msgspec.json.decode(body)["query"]
+        _, committed, versions = self._commits.get(self._path, NO_COMMIT)
+        if "match_all" in query:
+            hits = [{"_id": key, "_version": versions[key]} for key, found in committed.items() if found]
+            return msgspec.json.encode({"hits": hits})
+        (document_id,) = query["ids"]["values"]
         return msgspec.json.encode({"hits": committed.get(document_id, ())})
 
 

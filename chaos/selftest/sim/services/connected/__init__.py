@@ -1,0 +1,1 @@
+"""The `connected` workload in the simulator."""
