@@ -140,6 +140,13 @@ class CaseMeter:
         return self._costs
 
 
+async def _open_input() -> asyncio.StreamReader:
+    """Return the standard input as a stream, so that the client's background tasks keep running between turns."""
+    reader = asyncio.StreamReader()
+    await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
+    return reader
+
+
 async def serve_turns(directory: str, transport: str, pids: Sequence[int]) -> None:
     """Take the turns that the input asks for, against a new cluster whose variables are in the environment."""
     values = {size: random.Random(length).randbytes(length) for size, length in SIZES.items()}
@@ -150,7 +157,7 @@ async def serve_turns(directory: str, transport: str, pids: Sequence[int]) -> No
         for value in values.values():
             await _store_everywhere(client, value)
         print("ready", flush=True)
-        while line := await asyncio.to_thread(sys.stdin.readline):
+        async for line in await _open_input():
             index, seconds = line.split()
             case = CASES[int(index)]
             if case not in meters:
