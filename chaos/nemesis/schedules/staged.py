@@ -18,7 +18,10 @@ CUT_OFF_BEFORE_KILL_S = 0.5
 
 
 class StagedFault(NodeFault):
-    """Wraps the fault of a failover. If that stops the victim, the same step first cuts it off from the other nodes."""
+    """Wraps the fault of a failover. If that stops the victim, the same step first cuts it off from the other nodes.
+
+    Call `follow_leader` just before it. A later look would miss the leaders that the cut has already deposed.
+    """
 
     def __init__(self, fault: NodeFault, failover: Failover, probes: FailoverObserver, cluster: Leaders) -> None:
         super().__init__(fault.target, fault.nodes, fault.entry)
@@ -46,8 +49,7 @@ class StagedFault(NodeFault):
                 await self._cut_off(Direction.IN)
                 await asyncio.sleep(POLL_S)
             await self._cut_off(Direction.BOTH)
-            cut_off_s = min(CUT_OFF_BEFORE_KILL_S, self._failover.election_timeout_s / 2)
-            await asyncio.gather(asyncio.sleep(cut_off_s), self._failover.confirm_leader(self._cluster))
+            await asyncio.sleep(min(CUT_OFF_BEFORE_KILL_S, self._failover.election_timeout_s / 2))
         elif self._failover.is_pause:
             await self._cut_off(Direction.BOTH)
         await self._fault.inject()
