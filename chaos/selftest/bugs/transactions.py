@@ -14,7 +14,7 @@ from __future__ import annotations
 import json
 from collections.abc import Awaitable, Sequence
 
-from tenfold.chaos.selftest.bugs.patch import collect_bugs, plant
+from tenfold.chaos.selftest.bugs.patch import Patch, collect_bugs, plant
 from tenfold.client.items import Items
 from tenfold.client.txn.coordinator import Coordinator
 from tenfold.client.txn.requests import QueryOutcome, parse_answer
@@ -24,6 +24,8 @@ from tenfold.proto.gen.txn_pb2 import Intent, Txn, TxnOp, TxnQuery, TxnResult
 
 ORIGINAL_READ = Items.read
 ORIGINAL_COMMIT = Participant._commit
+ORIGINAL_PREPARE = Participant._prepare
+ORIGINAL_RESOLVE_INTENT = Participant._resolve_intent
 ORIGINAL_RECEIVE_DELIVERY = Participant._receive_delivery
 ORIGINAL_GROUP_BY_SHARD = Coordinator._group_by_shard
 
@@ -71,6 +73,18 @@ def finishes_repeat(participant: Participant, txn: Txn, now_ms: int) -> TxnResul
         else:
             participant.sql("DELETE FROM intent WHERE id=?", (txn.id,))
     return TxnResult()
+
+
+def _prepare_and_remember(participant: Participant, txn: Txn, now_ms: int) -> TxnResult:
+    vars(participant).setdefault("prepared_here", set()).add(txn.id)
+    return ORIGINAL_PREPARE(participant, txn, now_ms)
+
+
+@plant(Participant, "_resolve_intent", Patch(Participant, "_prepare", _prepare_and_remember), found_by="kv-atomic")
+def intents_stay_with_their_leader(participant: Participant, txn: Txn, now_ms: int) -> TxnResult:
+    """A shard applies only the prepared writes that its leader has in memory, so a failover drops them."""
+    is_known = txn.id in vars(participant).get("prepared_here", ())
+    return ORIGINAL_RESOLVE_INTENT(participant, txn if is_known else Txn(id=txn.id), now_ms)
 
 
 @plant(Participant, "_find_blocker", workload="bank")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 from collections.abc import AsyncIterator
 from contextlib import suppress
@@ -15,7 +16,9 @@ from tenfold.chaos.selftest.scenarios.steps import ADD_FAILOVERS, ADD_PAUSES
 from tenfold.chaos.selftest.scenarios.trial import Trial
 from tenfold.client.blob.state import s3_error_name
 from tenfold.cluster.errors import TenfoldError
-from tenfold.cluster.formats.chunks import BLOCK_BYTES
+from tenfold.cluster.formats.chunks import BLOCK_BYTES, INLINE_BYTES_MAX
+
+FILE_PAUSE_S = 0.3
 
 blob_guarantee = partial(Guarantee, service="blob", advice=ADD_FAILOVERS)
 
@@ -64,8 +67,16 @@ async def _new_bucket(trial: Trial) -> str:
 async def write_to_doomed_leader(trial: Trial) -> None:
     blob = trial.client.blob
     bucket = await _new_bucket(trial)
-    keys = await steps.write_through_failover(trial, [lambda key: blob.put(bucket, key, key)])
-    steps.require_all(keys, [key for key in keys if await blob.get(bucket, key) == key.encode()])
+
+    async def write_file(key: str) -> None:
+        """The victim misses its copy, and must have fetched it when the files are inspected."""
+        await blob.put(bucket, key, key.ljust(INLINE_BYTES_MAX + 1))
+        await asyncio.sleep(FILE_PAUSE_S)
+
+    keys = await steps.write_through_failover(trial, [lambda key: blob.put(bucket, key, key), write_file])
+    await write_file(last := trial.new_name())
+    keys.append(last)
+    steps.require_all(keys, [key for key in keys if (await blob.get(bucket, key) or b"").rstrip() == key.encode()])
 
 
 async def read_from_deposed_leader(trial: Trial) -> None:

@@ -16,6 +16,8 @@ from tenfold.chaos.selftest.scenarios.scenario import NoOccasion, OnFailover, Sc
 from tenfold.chaos.selftest.scenarios.steps import ADD_FAILOVERS, ADD_PAUSES, CLOCK_RATIO, TIMING_SLACK_S
 from tenfold.chaos.selftest.scenarios.trial import Trial
 from tenfold.chaos.selftest.services.kv.background import BACKGROUND_PROBES
+from tenfold.chaos.selftest.services.kv.open_transactions import OpenTransactions
+from tenfold.chaos.selftest.workloads.generic.clients import run_together
 from tenfold.client.kv import Consistency
 from tenfold.client.kv.results import Compare, Condition, Put
 from tenfold.client.kv.watch import Watch, WatchEvent
@@ -60,7 +62,8 @@ APPLIED_ONCE = kv_guarantee(
 ATOMIC = kv_guarantee(
     "atomic",
     "A transaction, and a batch within one shard, takes effect as a whole or not at all.",
-    "Pairs of keys are written together while their leader fails.",
+    "Pairs of keys are written together while their leader fails. Transactions across shards are left unfinished "
+    "meanwhile, both before and after their decision.",
     bug="half-a-transaction",
 )
 EXPIRES = kv_guarantee(
@@ -127,6 +130,15 @@ async def retry_increment(trial: Trial) -> None:
 
 
 async def write_pairs(trial: Trial) -> None:
+    if trial.stage.shards == 1:
+        return await _write_pairs_in_one_shard(trial)
+    across_shards = OpenTransactions(trial)
+    await across_shards.open_batch()
+    await run_together([_write_pairs_in_one_shard(trial), across_shards.keep_opening()])
+    await across_shards.check()
+
+
+async def _write_pairs_in_one_shard(trial: Trial) -> None:
     kv = trial.client.kv
     prefix = "{" + trial.new_name() + "}"
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 from functools import partial
 
 from tenfold.chaos.selftest.checkers import delivery
@@ -10,12 +11,15 @@ from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.scenarios import steps
 from tenfold.chaos.selftest.scenarios.scenario import NoOccasion, OnFailover, Scenario, expect
 from tenfold.chaos.selftest.scenarios.steps import ADD_FAILOVERS, ENDLESS_S
-from tenfold.chaos.selftest.scenarios.trial import Trial
+from tenfold.chaos.selftest.scenarios.trial import CALL_DEADLINE_S, Trial
 from tenfold.chaos.selftest.services.queue.background import BACKGROUND_PROBES
+from tenfold.chaos.selftest.workloads.generic.clients import run_together
+from tenfold.client.client import Client
 from tenfold.client.queue.operations import Message
 
 MAX_RECEIVES = 2
 """One delivery before the failover, and one after it."""
+MOVE_PAUSE_S = 0.3
 
 queue_guarantee = partial(Guarantee, service="queue", advice=ADD_FAILOVERS)
 
@@ -64,7 +68,8 @@ PRIORITY = queue_guarantee(
 MOVED_ONCE = queue_guarantee(
     "moved-once",
     "A move to or from a dead-letter queue neither loses nor duplicates a message.",
-    "A message becomes a dead letter just before a failover, and is redriven after it.",
+    "A message becomes a dead letter just before a failover, and is redriven after it. Others become dead letters "
+    "while the shard of their dead-letter queue has no leader.",
     bug="queues-lose-dead-letters",
 )
 NOT_CHECKED = ("A message returns at the end of its `backoff`.",)
@@ -197,7 +202,40 @@ async def exhaust_deliveries(trial: Trial) -> None:
     expect(deliveries, MAX_RECEIVES, f"across a failover, the number of deliveries of the message in {queue}")
 
 
-async def move_dead_letter(trial: Trial) -> None:
+async def move_dead_letters(trial: Trial) -> None:
+    """The failover hits the source of one move, and the target of others."""
+    if trial.stage.shards == 1:
+        return await _move_out_of_failing_shard(trial)
+    async with trial.stage.new_client(CALL_DEADLINE_S) as client:  # The trial's own client loses replies.
+        await run_together([_move_out_of_failing_shard(trial), _move_into_failing_shard(trial, client)])
+
+
+async def _move_into_failing_shard(trial: Trial, client: Client) -> None:
+    queues = trial.calls.follow(client).queue
+    dead_letters = trial.new_name()
+    names = (f"{dead_letters}-source-{number}" for number in itertools.count())
+    target_shard = client.txn.shard_of(dead_letters.encode())
+    source = next(name for name in names if client.txn.shard_of(name.encode()) != target_shard)
+    sent = 0
+
+    async def have_all_arrived() -> bool:
+        await queues.receive(source, count=100, visibility=0)
+        if trial.stage.is_simulated:  # Its nodes deliver no outbox.
+            await client.txn.deliver_outbox(client.txn.shard_of(source.encode()))
+        return (await queues.state(dead_letters)).ready >= sent
+
+    await queues.create(dead_letters)
+    await queues.create(source, max_receives=1, dead_letters=dead_letters)
+    while not trial.has_failed_over:
+        await queues.send(source, "job")
+        sent += 1
+        await queues.receive(source, count=100, visibility=0)  # It also moves the message of the last turn.
+        await asyncio.sleep(MOVE_PAUSE_S)
+    await steps.eventually(have_all_arrived, f"some of the {sent} messages from {source} were not in {dead_letters}")
+    expect((await queues.state(dead_letters)).ready, sent, f"the number of messages from {source} in {dead_letters}")
+
+
+async def _move_out_of_failing_shard(trial: Trial) -> None:
     queues = trial.client.queue
     queue = trial.new_name()
     dead_letters = f"{queue}-dead"  # It is usually in another shard.
@@ -235,6 +273,6 @@ PROBES = (
     Scenario(SENT_ONCE, repeat_sends, "a retried and a repeated send were stored once"),
     Scenario(RESULT_ONCE, acknowledge_with_results, "only the timely worker's result was written, once"),
     Scenario(PRIORITY, order_by_priority, "waiting messages kept their priorities"),
-    Scenario(MOVED_ONCE, move_dead_letter, "a message moved to the dead-letter queue and back"),
+    Scenario(MOVED_ONCE, move_dead_letters, "a message moved to the dead-letter queue and back"),
     *BACKGROUND_PROBES,
 )
