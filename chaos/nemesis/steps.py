@@ -32,6 +32,8 @@ class StepRunner:
     def __init__(self, log: FaultLog, progress: Callable[[str], None]) -> None:
         self._log = log
         self._progress = progress
+        self.in_progress = 0
+        """The number of steps that have begun and not ended."""
 
     async def run(
         self, step: str, node: str, work: Awaitable[R], *, within_s: float | None = None, note: str = ""
@@ -61,6 +63,7 @@ class StepRunner:
         names = ", ".join(nodes)
         for node in nodes:
             record("invoke", node=node, note=note or None, delay_ms=delay_ms, links=list(links) or None)
+        self.in_progress += 1
         try:
             async with asyncio.timeout(within_s):
                 result = await work
@@ -69,6 +72,8 @@ class StepRunner:
             problem = error.message if isinstance(error, TenfoldError) else timeout
             record("fail", node=names, error=problem)
             raise RecoveryError(f"{step} of {names} failed: {problem}") from error
+        finally:
+            self.in_progress -= 1
         for node in nodes:
             record("ok", node=node)
         self._progress(f"{step} {names}: done")

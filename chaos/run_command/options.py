@@ -135,6 +135,21 @@ Rate = Annotated[
         min=1,
     ),
 ]
+Quick = Annotated[
+    bool,
+    typer.Option(
+        "--quick",
+        help="Answer in about a minute: inject each kind of fault only once or twice, and skip the slow checks. Unless "
+        "a preset, a workload or a file is named, check the six core services under kills.",
+    ),
+]
+FailFast = Annotated[
+    bool,
+    typer.Option(
+        "--fail-fast",
+        help="End the faults at the first violation that shows during the run. Then heal the cluster, and report.",
+    ),
+]
 Verbose = Annotated[
     bool,
     typer.Option("--verbose", help="Also print the counters and the steps that are otherwise only in the report."),

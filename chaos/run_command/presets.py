@@ -7,6 +7,7 @@ schedule. The others run in rounds, which are fixed sequences of steps, such as 
 from __future__ import annotations
 
 import inspect
+import itertools
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
@@ -19,7 +20,7 @@ from tenfold.chaos.selftest.workloads.registry import (
     load_modules,
     workloads_with,
 )
-from tenfold.client.cli.command import Group, command
+from tenfold.client.cli.command import Group, command, was_passed
 from tenfold.client.cli.help_page import format_help_page
 from tenfold.cluster.remote.target import target_in_environment
 from tenfold.cluster.renamed import standard_fault_name
@@ -31,11 +32,16 @@ if TYPE_CHECKING:
 INTERRUPTED_MESSAGE = "interrupted; undoing the faults"
 ALL_SERVICES = ",".join(name for name in workloads_with("workload") if name not in SEPARATE_WORKLOADS)
 ALL_INFRASTRUCTURE_FAULTS = "kill,pause,cut,latency,slow-disk,full,clock,kill-all,power"
+NEUTRAL_FLAGS = ("--verbose", "--fail-fast", "--quick")
+"""They may come before the name of a preset, a workload or a file, and do not select `any`."""
+WORKLOAD_OPTIONS = ("--workload", "--load")
+QUICK_DEFAULTS = (("duration", "10s"), ("rounds", 1))
 RUN_HELP = (
     "Check Tenfold's guarantees, or your own workload file, under faults.\n\n"
     "An experiment uses a temporary cluster, or the one that TENFOLD_ADDRESS or --dir names. It runs a workload while "
     "it injects faults, heals the cluster, and checks the recorded history. "
     "Without arguments, it runs `services`, or on an existing cluster `core`. "
+    "With --quick, it runs a short form of `services`. "
     "Otherwise name a preset, a workload or an experiment file, "
     "or pass the options of `any`.\n\n"
     "The exit code is 0 if the verdict is ok, 1 for a violation, 2 if the verdict is unknown, 3 if the cluster did not "
@@ -48,19 +54,21 @@ class PresetGroup(Group):
 
     def parse_args(self, context: Any, arguments: list[str]) -> list[str]:
         """Parse the command line, after inserting the preset if it names none."""
-        if arguments[:1] == ["--verbose"]:  # It changes only the output, so it must not select another experiment.
-            return super().parse_args(context, [*self._with_preset(context, arguments[1:]), "--verbose"])
-        return super().parse_args(context, self._with_preset(context, arguments))
+        flags = list(itertools.takewhile(NEUTRAL_FLAGS.__contains__, arguments))
+        rest = self._with_preset(context, arguments[len(flags) :], is_quick="--quick" in arguments)
+        return super().parse_args(context, [*rest, *flags])
 
-    def _with_preset(self, context: Any, arguments: list[str]) -> list[str]:
+    def _with_preset(self, context: Any, arguments: list[str], *, is_quick: bool) -> list[str]:
         from tenfold.chaos.nemesis.file_format import SUFFIXES
 
         if not arguments and not context.resilient_parsing:  # The latter is shell completion.
-            arguments = ["core" if target_in_environment() else "services"]
+            arguments = ["core" if target_in_environment() and not is_quick else "services"]
         first = arguments[0] if arguments else ""
         names = [*self.commands, *workloads_with("workload")]
         if first.lower().endswith(SUFFIXES) or (first.startswith("--") and first != "--help"):
-            arguments = ["any", *arguments]
+            names_workload = any(word.partition("=")[0] in WORKLOAD_OPTIONS for word in arguments)
+            names_file = any(word.lower().endswith(SUFFIXES) for word in arguments)
+            arguments = ["services" if is_quick and not names_workload and not names_file else "any", *arguments]
         elif is_workload_file(first) or (respell(first, names) not in self.commands and respell(first, names) in names):
             arguments = ["any", "--workload", *arguments]
         return arguments
@@ -79,15 +87,17 @@ class Preset(NamedTuple):
     """Parameters of `run` with their defaults in this preset. `load` is the parameter behind --workload."""
     hidden_options: str
     """The parameters of `run` that the user cannot set, separated by spaces."""
+    quick_defaults: Iterable[tuple[str, object]] = ()
+    """The defaults that differ with --quick, beside `QUICK_DEFAULTS`."""
 
 
 CLUSTER_PRESETS = (
     Preset(
         "services",
-        """Check keys, locks, queues, streams, blobs and the cache, in two to three minutes.
+        """Check keys, locks, queues, streams, blobs and the cache, in a little over two minutes.
 
         Nodes are killed, paused and partitioned, lose power, and lose blob files. This is what `tenfold chaos run` does
-        without arguments. It needs a temporary cluster.
+        without arguments. It needs a temporary cluster. With --quick, nodes are only killed, which takes a minute.
         """,
         defaults=(
             ("load", "kv,lock,queue,stream,blob,redis"),
@@ -96,9 +106,10 @@ CLUSTER_PRESETS = (
             ("shards", 2),
             ("duration", "35s"),
             ("rounds", 1),
-            ("rate", 120),
+            ("rate", 96),
         ),
-        hidden_options="load faults",
+        hidden_options="load",
+        quick_defaults=(("faults", "kill"),),
     ),
     Preset(
         "core",
@@ -219,6 +230,9 @@ def _load_preset(name: str) -> typer.Typer:
         hidden |= {"strict_timing", "lock_ttl"}
 
     async def run_preset(**arguments: Any) -> int:
+        if arguments["quick"]:
+            quick_defaults = (*QUICK_DEFAULTS, *preset.quick_defaults)
+            arguments |= {name: value for name, value in quick_defaults if not was_passed(arguments["context"], name)}
         if file := arguments.get("file"):
             arguments |= arguments_from_file(file, arguments["context"])
         return await run(**(defaults | arguments))

@@ -2,6 +2,9 @@
 
 A terminal gets one line with a bar. A thread redraws it, because the checkers block the event loop. A file or a pipe
 gets a line for each phase, which is repeated during a long one.
+
+The estimates of the phases are those of an idle host. They are multiplied by the *slowdown*: how much longer the work
+of the run has taken so far than was expected.
 """
 
 from __future__ import annotations
@@ -25,6 +28,8 @@ REDRAW_INTERVAL_S = 0.5
 REPEAT_INTERVAL_S = 14.0
 """Details arrive every 5 s, so every third one repeats the phase."""
 ROUNDING_S = 5
+PRIOR_WORK_S = 10.0
+"""The slowdown starts as if this much work had taken its expected time, so that one short phase does not decide it."""
 
 
 class ProgressDisplay:
@@ -36,6 +41,7 @@ class ProgressDisplay:
         self._has_bar = sys.stderr.isatty() and os.environ.get("TERM") != "dumb"
         self._phase: Phase | None = None
         self._started_at = self._phase_started_at = self._printed_at = clock()
+        self._expected_work_s = self._actual_work_s = PRIOR_WORK_S  # of the phases that have ended
         self._writing = threading.Lock()
         self._closed = threading.Event()
         self._redrawer = threading.Thread(target=self._keep_drawing, name="progress", daemon=True)
@@ -54,6 +60,9 @@ class ProgressDisplay:
     def report(self, line: str) -> None:
         with self._writing:
             if isinstance(line, Phase):
+                if self._phase:
+                    self._expected_work_s += self._phase.expected_s - self._phase.timed_s
+                    self._actual_work_s += self._work_s(self._phase)
                 self._phase, self._phase_started_at = line, self._clock()
                 if self._verbose or not self._has_bar:
                     self._print_phase(line)
@@ -86,15 +95,26 @@ class ProgressDisplay:
             filled = int(BAR_CELLS * elapsed_s / (elapsed_s + self._left_s(self._phase)))
             _replace_line(f"[{'#' * filled:-<{BAR_CELLS}}] {self._describe_time_left(self._phase)}, {self._phase} ")
 
+    def _work_s(self, phase: Phase) -> float:
+        """Return how long the current phase has taken beyond its timed part."""
+        return max(0.0, self._clock() - self._phase_started_at - phase.timed_s)
+
     def _left_s(self, phase: Phase) -> float:
-        """A phase that overruns its estimate takes no time from the later ones."""
-        return phase.later_s + max(1.0, phase.expected_s - (self._clock() - self._phase_started_at))
+        """A phase that overruns its estimate raises the slowdown at once, and takes no time from the later ones."""
+        work_s = phase.expected_s - phase.timed_s
+        slowdown = max(
+            self._actual_work_s / self._expected_work_s,
+            (self._actual_work_s + self._work_s(phase)) / (self._expected_work_s + work_s),
+        )
+        in_phase_s = phase.timed_s + slowdown * work_s - (self._clock() - self._phase_started_at)
+        return max(1.0, in_phase_s) + phase.later_timed_s + slowdown * (phase.later_s - phase.later_timed_s)
 
     def _describe_time_left(self, phase: Phase) -> str:
         left_s = ROUNDING_S * math.ceil(self._left_s(phase) / ROUNDING_S)
         amount = f"{left_s} s" if left_s < 180 else f"{left_s / 60:.0f} min"
-        is_overdue = self._clock() - self._phase_started_at > phase.expected_s + ROUNDING_S
-        return f"{'over' if is_overdue else 'about'} {amount} left"
+        expected_s = (phase.expected_s - phase.timed_s) * self._actual_work_s / self._expected_work_s
+        is_overdue = self._work_s(phase) > 2 * expected_s + ROUNDING_S
+        return f"slower than expected, at least {amount} left" if is_overdue else f"about {amount} left"
 
 
 def _replace_line(text: str) -> None:

@@ -17,12 +17,14 @@ from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.nemesis.faults.outages import KillAll, PowerCut
 from tenfold.chaos.run_command.options import (
     Duration,
+    FailFast,
     Faults,
     Fencing,
     File,
     LockTtl,
     Out,
     PlantedBug,
+    Quick,
     Rate,
     Replicas,
     Require,
@@ -148,15 +150,15 @@ async def run(
     sync: Sync = True,
     shipped_limits: ShippedLimits = False,
     rate: Rate = None,
+    quick: Quick = False,
+    fail_fast: FailFast = False,
     verbose: Verbose = False,
 ) -> int:
     """Run an experiment and return the exit code. Each preset offers a subset of these options.
 
-    `name` is the preset's name, after which the directory of the results is named. If it is empty, the names of the
-    workloads are used. `load` is the value of --workload; the parameter keeps the option's old name, --load.
+    `name` is that of the preset, or empty for `any`. `load` is the value of --workload, whose old name is --load.
     """
     from tenfold.chaos.selftest import experiment
-    from tenfold.chaos.selftest.workloads.requirements import require_file_for_client_faults
 
     replicas = min(DEFAULT_REPLICAS, nodes) if replicas is None else replicas
     zone_names = parse_zones(zones)
@@ -170,10 +172,7 @@ async def run(
     kinds = () if (file or is_workload_file(load)) and faults in ("", "none") else parse_faults(faults)
     topology = parse_topology(zone_names, zone_rtt, leaders, election_timeout)
     check_cluster(nodes, replicas, shards, zone_names, topology, kinds)
-    workloads = parse_workloads(load)
-    require_file_for_client_faults(workloads, kinds)
-    if strict_timing and not {"lock", "zookeeper"}.intersection(workloads):
-        raise invalid("strict_timing", "applies only to the workloads lock and zookeeper")
+    workloads = _parse_suitable_workloads(load, kinds, strict_timing=strict_timing)
     small_limits = sync and not shipped_limits  # Frequent flushes would save what --no-sync is meant to lose.
     options = experiment.Options(
         nodes=nodes,
@@ -193,14 +192,44 @@ async def run(
         bug=parse_bug(bug),
         sync=sync,
         rate=rate,
+        is_quick=quick,
+        fails_fast=fail_fast,
         file=str(file or ""),
         has_faults_of_file=file is not None and not was_passed(context, "faults"),
         small_limits=small_limits,
         aims_faults=small_limits,  # With the shipped limits, a fault would wait in vain for a flush or a snapshot.
         compares_under_load=small_limits and not strict_timing,  # Feeds of the shipped size take long to compare.
     )
-    new_results = partial(create_run_directory, out, f"{name or '-'.join(workloads)}-{options.seed}")
+    new_results = partial(_begin_run, options, name, out)
     return await _run_and_report(options, directory, new_results, context, output, in_groups=in_groups, verbose=verbose)
+
+
+def _parse_suitable_workloads(load: str, kinds: tuple[str, ...], *, strict_timing: bool) -> tuple[str, ...]:
+    """Parse `--workload`. Raises InvalidArgument unless the workloads suit the faults and `--strict-timing`."""
+    from tenfold.chaos.selftest.workloads.requirements import require_file_for_client_faults
+
+    workloads = parse_workloads(load)
+    require_file_for_client_faults(workloads, kinds)
+    if strict_timing and not {"lock", "zookeeper"}.intersection(workloads):
+        raise invalid("strict_timing", "applies only to the workloads lock and zookeeper")
+    return workloads
+
+
+def _begin_run(options: Options, name: str, out: Path | None) -> Path:
+    """Create the directory of the results, now that the options are accepted. `name` is empty for `any`."""
+    results = create_run_directory(out, f"{name or '-'.join(options.workloads)}-{options.seed}")
+    if not name:
+        _note_omitted_services(options.workloads)
+    return results
+
+
+def _note_omitted_services(workloads: Iterable[str]) -> None:
+    """Any option selects `any` in place of `services`, which is easy to overlook."""
+    from tenfold.chaos.selftest.service import CORE_SERVICES, services_of
+
+    if omitted := [service for service in CORE_SERVICES if service not in services_of(workloads)]:
+        advice = "`tenfold chaos run services` checks all six core services"
+        note(f"this run leaves out {', '.join(omitted)}; {advice}")
 
 
 async def _run_and_report(

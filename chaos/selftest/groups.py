@@ -112,7 +112,8 @@ async def run_in_groups(run: RunExperiment, options: Options, directory: Path, p
 
 def _report_in_group(progress: Progress, later_s: float, line: str) -> None:
     """Pass a line on. The time that is left after a phase includes `later_s` for the remaining groups."""
-    progress(Phase(line, line.expected_s, line.later_s + later_s) if isinstance(line, Phase) else line)
+    later_groups = Phase("the remaining groups", later_s, timed_s=later_s)
+    progress(line.followed_by(later_groups) if isinstance(line, Phase) else line)
 
 
 def check_grouped_run(directory: Path, progress: Progress) -> CheckResult:

@@ -57,6 +57,8 @@ INTERRUPTED = "interrupted"
 """The last event of the nemesis if a signal has ended the run."""
 WATCHER_OPTION = "watch"
 """The option in the header that marks a history of `chaos watch`. Its value is a `Summary` of `watch/journal.py`."""
+FAILED_FAST = "failed-fast"
+"""The event of the nemesis with which `--fail-fast` ends the faults."""
 
 NEVER_NS = 1 << 62
 """A time after every event."""
@@ -412,6 +414,8 @@ class Recorder:
         self._indexes = itertools.count()
         self.workload = ""
         self.fault_listeners: list[Callable[[Event], None]] = []
+        self.listeners: list[Callable[[Event], None]] = []
+        """They get every event, and must be quick."""
         self._buffer = bytearray(self._encoder.encode(header) + b"\n")
         self.flush()
 
@@ -432,6 +436,8 @@ class Recorder:
         self._buffer += b"\n"
         if len(self._buffer) > self._buffer_bytes_max:
             self.flush()
+        for listener in self.listeners:
+            listener(event)
         return event
 
     def record_fault(self, type: EventType, f: str, **fields: Json) -> Event:

@@ -14,18 +14,34 @@ class Notice(str):
 
 
 class Phase(str):
-    """Announces the next part of a run. `expected_s` estimates its length, and `later_s` that of all later parts."""
+    """Announces the next part of a run. `expected_s` estimates its length, and `later_s` that of all later parts.
+
+    Of those, `timed_s` and `later_timed_s` are set by the clock, as by `--duration`. The rest is work, which takes
+    longer on a slow host.
+    """
 
     expected_s: float
     later_s: float
+    timed_s: float
+    later_timed_s: float
 
-    def __new__(cls, text: str, expected_s: float, later_s: float = 0.0) -> Self:
+    def __new__(
+        cls, text: str, expected_s: float, later_s: float = 0.0, *, timed_s: float = 0.0, later_timed_s: float = 0.0
+    ) -> Self:
         phase = super().__new__(cls, text)
         phase.expected_s = expected_s
         phase.later_s = later_s
+        phase.timed_s = timed_s
+        phase.later_timed_s = later_timed_s
         return phase
 
     @property
     def remaining_s(self) -> float:
         """The estimated time from the start of this phase to the end of the run."""
         return self.expected_s + self.later_s
+
+    def followed_by(self, following: Phase) -> Phase:
+        """Return this phase with another, and all that follows that, added to the later parts."""
+        later_timed_s = self.later_timed_s + following.timed_s + following.later_timed_s
+        later_s = self.later_s + following.remaining_s
+        return Phase(self, self.expected_s, later_s, timed_s=self.timed_s, later_timed_s=later_timed_s)

@@ -9,7 +9,13 @@ import pytest
 
 from tenfold.chaos.run_command.progress_display import CLEAR_LINE, ProgressDisplay
 from tenfold.chaos.selftest.experiment import Options
-from tenfold.chaos.selftest.experiment.forecast import fault_phases, healing_phase, reading_phase, starting_phase
+from tenfold.chaos.selftest.experiment.forecast import (
+    CHECKING,
+    fault_phases,
+    healing_phase,
+    reading_phase,
+    starting_phase,
+)
 from tenfold.chaos.selftest.progress import Notice, Phase
 
 LINES_BY_TIME = {0: Phase("injecting faults: kill, pause", 30, 10), 1: Notice("seed 1"), 5: "5 puts", 20: "9 puts"}
@@ -52,3 +58,20 @@ def test_the_forecast_covers_the_duration_and_counts_down(faults):
     phases = [starting_phase(options), *fault_phases(options), healing_phase(reading), reading]
     assert 600 < phases[0].remaining_s < 700
     assert all(phase.later_s == pytest.approx(following.remaining_s) for phase, following in pairwise(phases))
+
+
+@pytest.mark.parametrize("slowdown", [1, 4])
+@pytest.mark.parametrize("duration_s", [35, 600])
+def test_the_forecast_follows_the_speed_of_the_host_except_for_the_duration(capsys, slowdown, duration_s):
+    workloads = ("kv", "lock", "queue", "stream", "blob")
+    options = Options(workloads=workloads, faults=("kill", "pause", "power"), duration_s=duration_s, rounds=1)
+    reading = reading_phase(options)
+    phases = [starting_phase(options), *fault_phases(options), healing_phase(reading), reading, CHECKING]
+    lengths_s = [phase.timed_s + slowdown * (phase.expected_s - phase.timed_s) for phase in phases]
+    times_s = [0.0]
+    with ProgressDisplay(verbose=False, clock=lambda: times_s[-1]) as display:
+        for phase, length_s in zip(phases[:5], lengths_s, strict=False):
+            display.report(phase)
+            times_s.append(times_s[-1] + length_s)
+    amount, unit, _ = capsys.readouterr().err.split()[-3:]
+    assert int(amount) * (60 if unit == "min" else 1) == pytest.approx(sum(lengths_s[4:]), rel=0.2)

@@ -4,6 +4,7 @@ import asyncio
 import json
 from unittest.mock import AsyncMock, MagicMock
 
+import msgspec
 import pytest
 
 from tenfold.chaos.base import running_cluster
@@ -11,6 +12,7 @@ from tenfold.chaos.cli import app
 from tenfold.chaos.selftest import experiment
 from tenfold.chaos.selftest.experiment.sequences import workload_rate_beside_sequences
 from tenfold.chaos.selftest.history import PROBE, Recorder, make_header
+from tenfold.chaos.selftest.report.experiment_page import repeat_command
 from tenfold.chaos.selftest.workloads.registry import load_spec
 from tenfold.client.cli.output import run_app
 from tenfold.cluster.errors import Code, TenfoldError
@@ -87,7 +89,7 @@ def test_only_the_default_rate_is_lowered_for_many_workloads(run, option, each_p
     assert run.options.workload_rate_per_s == each_per_s
 
 
-@pytest.mark.parametrize(("rate", "each_per_s"), [(120, 8), (672, 100)])
+@pytest.mark.parametrize(("rate", "each_per_s"), [(120, 8), (60, 2.5), (672, 100)])
 def test_sequences_take_only_their_own_steps_out_of_the_rate(run, rate, each_per_s):
     run(f"services --rate {rate}")
     assert workload_rate_beside_sequences(run.options) == each_per_s
@@ -100,3 +102,50 @@ def test_verbose_selects_no_other_experiment(run, monkeypatch, line):
     plain = run.options
     run(f"--verbose {line}")
     assert run.options == plain and run.options is not plain
+
+
+@pytest.mark.parametrize("line", ["", "lock", "--faults pause"])
+def test_fail_fast_selects_no_other_experiment(run, monkeypatch, line):
+    monkeypatch.setattr(experiment, "draw_seed", lambda: 1)
+    run(line)
+    plain = run.options
+    run(f"--fail-fast {line}")
+    assert run.options == msgspec.structs.replace(plain, fails_fast=True)
+
+
+@pytest.mark.parametrize(
+    ("line", "workloads", "faults", "duration_s"),
+    [
+        ("--quick", 6, ("kill",), 10),
+        ("--seed 1 --json --quick --fail-fast", 6, ("kill",), 10),
+        ("--quick --faults pause --duration 20s", 6, ("pause",), 20),
+        ("--quick core", 2, ("kill", "pause", "cut", "power"), 10),
+        ("--quick kv", 1, ("kill",), 10),
+        ("--quick --workload=kv,queue", 2, ("kill",), 10),
+        ("--quick --seed 1 mine.yaml", 1, ("pause",), 7),
+    ],
+)
+def test_quick_selects_the_services_unless_something_else_is_named(run, tmp_path, line, workloads, faults, duration_s):
+    (tmp_path / "mine.yaml").write_text("duration: 7s\nfaults: [pause]")
+    run(line)
+    options = run.options
+    assert (len(options.workloads), options.faults, options.duration_s) == (workloads, faults, duration_s)
+    assert options.is_quick and options.has_tour
+
+
+@pytest.mark.parametrize("line", ["", "--quick --fail-fast"])
+def test_the_replay_line_selects_the_same_experiment(run, line):
+    run(line)
+    first = run.options
+    run(repeat_command(make_header(first.seed, msgspec.to_builtins(first), {})).removeprefix("tenfold chaos run"))
+    assert run.options == first
+
+
+@pytest.mark.parametrize(
+    ("line", "omitted"),
+    [("--seed 1", "lock, queue, stream, blob, cache"), ("--workload kv,lock,sqs,cache", "stream, blob"), ("", None)],
+)
+def test_the_first_line_of_any_names_the_services_that_it_leaves_out(run, capsys, line, omitted):
+    run(line)
+    first_line = capsys.readouterr().err.splitlines()[0]
+    assert first_line.startswith(f"this run leaves out {omitted};") if omitted else "leaves out" not in first_line

@@ -77,6 +77,8 @@ class PlannedFault(NamedTuple):
     """The name of one of a fault's forms, such as `partition-in`."""
     detail_draw: float = 0.0
     """A random number in [0, 1) that selects a detail, such as a peer or a delay."""
+    shard: int | None = None
+    """The shard whose leader is the best victim, if it matters."""
 
     @property
     def kind(self) -> type[NodeFault]:
@@ -225,6 +227,15 @@ class RandomSchedule:
         await asyncio.gather(*self._recoveries)
         self._recoveries.clear()
 
+    async def run_alone(self, planned: PlannedFault, *, may_stage: bool) -> None:
+        """Inject one fault now, unless no node can be spared, and wait for the recovery. Raises RecoveryError."""
+        is_staged = may_stage and self._probes is not None
+        if planned.form == JUMP.name:
+            await self._jump_clock(planned)
+        elif node := await self._wait_for_victim_in_overtime(planned, is_staged=is_staged):
+            await self._inject(planned, node, is_staged=is_staged)
+            await self.settle()
+
     async def add_aimed_kill(self) -> None:
         """Inject an aimed kill if the time was up before the first one. Call `settle` first."""
         if self._ambush is None or self._stageable_runs[Kill] != AIMED_TURN:
@@ -285,6 +296,8 @@ class RandomSchedule:
                 self._epoch, self._replica_sets = newer.epoch, voters_by_shard(newer)
             unavailable = {*self._nemesis.down, *(self._target.nodes - replies.keys())}
             leaders = current_leaders(replies.values())
+            if planned.shard in leaders:
+                leaders = {shard: leader for shard, leader in leaders.items() if shard == planned.shard}
             if self._probes is not None and is_staged:
                 planned = planned._replace(target="leader")
                 leaders = {shard: leader for shard, leader in leaders.items() if shard in self._probes.wanted_shards}

@@ -54,6 +54,8 @@ class FaultRounds:
     """The probes for which a subclass may stage its faults."""
     ambush: RoundAmbush | None = None
     """Aims its faults, if the cluster allows that."""
+    must_end: Callable[[], bool] = staticmethod(lambda: False)
+    """Returns whether no further round may start."""
 
     def __init__(
         self,
@@ -88,7 +90,7 @@ class FaultRounds:
             await self.run_round()
             completed += 1
             self._progress(f"rounds completed: {completed}")
-            if rounds and completed >= rounds:
+            if (rounds and completed >= rounds) or self.must_end():
                 return
             if not rounds and loop.time() >= end:
                 return

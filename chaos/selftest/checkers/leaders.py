@@ -75,9 +75,12 @@ class _Leadership(NamedTuple):
 class LeaderWatch:
     """Records the leader changes of all shards as events of the process `WATCH`."""
 
-    def __init__(self, recorder: Recorder, addresses: Mapping[str, str], nodes: NodeClient | None = None) -> None:
+    def __init__(
+        self, recorder: Recorder, addresses: Mapping[str, str], nodes: NodeClient | None = None, poll_s: float = POLL_S
+    ) -> None:
         """Watch the nodes at `addresses`, by name. `nodes` replaces the default client, and `run` closes it."""
         self._recorder = recorder
+        self._poll_s = poll_s
         self._addresses = {node: NodeAddress(address, node=node) for node, address in addresses.items()}
         self._client = nodes or NodeClient()
         self._established: dict[int, _Leadership] = {}  # by shard: the last leader that was ready and was recorded
@@ -91,7 +94,7 @@ class LeaderWatch:
             await self._client.close()
 
     async def _poll(self, node: str) -> None:
-        """Ask a node every `POLL_S` which shards it leads, and record the leader changes, until cancelled."""
+        """Keep asking a node which shards it leads, and record the leader changes, until cancelled."""
         while True:
             sent_ns = self._recorder.now_ns()
             reply = await self._client.status(self._addresses[node])
@@ -99,7 +102,7 @@ class LeaderWatch:
             for replica in replicas:
                 if replica.role == "leader":
                     self.observe_leader(node, replica, sent_ns)
-            await asyncio.sleep(POLL_S)
+            await asyncio.sleep(self._poll_s)
 
     def observe_leader(self, node: str, replica: node_pb2.ReplicaStatus, sent_ns: int) -> None:
         """Handle the reply to a status request sent at `sent_ns`, in which `node` claims to lead a shard.

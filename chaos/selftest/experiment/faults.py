@@ -1,24 +1,27 @@
 """The faults of an experiment: which schedules and rounds run, and for how long.
 
-Most faults follow a random schedule or a timeline. The others run in rounds, which are fixed sequences of steps, such
-as a restart of every node in turn.
+Most faults follow a random schedule, which may begin with a tour, or a timeline. The others run in rounds, which are
+fixed sequences of steps, such as a restart of every node in turn.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
-from dataclasses import dataclass
+import itertools
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 from tenfold.chaos.base.convergence import wait_until_converged
 from tenfold.chaos.nemesis.ambush import Ambush
 from tenfold.chaos.nemesis.catalog import fault_named, step_named
 from tenfold.chaos.nemesis.effects import Effect
-from tenfold.chaos.nemesis.failover import FailoverObserver
 from tenfold.chaos.nemesis.faults.clock import ClockFaults
 from tenfold.chaos.nemesis.faults.holders import TimedHolders
+from tenfold.chaos.nemesis.faults.process import Pause
 from tenfold.chaos.nemesis.runner import Nemesis
 from tenfold.chaos.nemesis.schedules.random import RandomSchedule, plan_faults
 from tenfold.chaos.nemesis.schedules.rounds import FaultRounds
@@ -30,11 +33,15 @@ from tenfold.chaos.selftest.experiment.forecast import fault_phases
 from tenfold.chaos.selftest.experiment.idle import inject_while_idle
 from tenfold.chaos.selftest.experiment.options import Options
 from tenfold.chaos.selftest.experiment.phases import HEAL_TIMEOUT_S
-from tenfold.chaos.selftest.history import (
-    Recorder,
-)
+from tenfold.chaos.selftest.experiment.tour import plan_tour
+from tenfold.chaos.selftest.history import FAILED_FAST, Recorder
+from tenfold.chaos.selftest.progress import Notice, Phase
 from tenfold.chaos.selftest.recovery.monitor import RecoveryMonitor
+from tenfold.chaos.selftest.scenarios.failovers import FailoverProbes
+from tenfold.chaos.selftest.scenarios.runner import ScenarioRunner
+from tenfold.chaos.selftest.sequences.runner import SequenceRunner
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, run_together
+from tenfold.client.core.tasks import cancel_and_wait
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.local_cluster import LocalCluster
 
@@ -45,6 +52,15 @@ The faults wait this long. Otherwise those seconds would be all that a checker s
 """
 AIMED_RUN_S_MIN = 10.0
 """A shorter schedule is not prolonged for an aimed kill, nor a shorter run for faults that hit idle services."""
+SPRINT_S_MAX = 12.0
+"""On a busy host, the sequences get fewer steps after a fault than their budget."""
+LOAD_S_MIN = 1.0
+"""A tour gives the workloads this long before its first fault."""
+STEP_POLL_S = 0.05
+
+
+async def _do_nothing() -> None:
+    pass
 
 
 @dataclass
@@ -57,15 +73,19 @@ class FaultPhase:
     recorder: Recorder
     monitor: RecoveryMonitor
     workloads: Sequence[BaseWorkload]
-    probes: FailoverObserver | None
+    probes: FailoverProbes | None
     clocks: ClockFaults | None
     logs: Path
     progress: Progress
+    sequences: SequenceRunner | None = None
+    must_end: asyncio.Event = field(default_factory=asyncio.Event)
+    """Once it is set, no further fault begins."""
+    inspect: Callable[[], Awaitable[None]] = _do_nothing
+    """Checks that the cluster has made up for the tour. The workloads are idle."""
 
     async def run(self) -> None:
         """Run the scheduled faults, then each kind of fault in rounds. These phases share the duration by weight."""
         options = self.options
-        all_rounds = [fault.rounds for fault in map(fault_named, options.faults) if fault.rounds]
         phases = iter(fault_phases(options))
         if options.is_crowded:
             await asyncio.sleep(WARM_UP_S)
@@ -74,29 +94,59 @@ class FaultPhase:
                 await workload.stage_kills(self.nemesis)
         ambush = self._create_ambush()
         if options.has_schedule:
-            self.progress(next(phases))
-            await self._run_schedules(ambush, options.schedule_s)
-        for create_rounds in all_rounds:
-            self.progress(next(phases))
-            assert isinstance(self.cluster, LocalCluster), "these faults need the nodes' directories"
-            keep_node_log = partial(keep_log, self.cluster.layout, into=self.logs)
-            rounds = create_rounds(self.cluster, self.recorder, options.seed, self.progress, keep_node_log)
-            rounds.probes = self.probes
-            rounds.ambush = ambush
-            effects = step_named(rounds.evidence).effects
-            await run_together(workload.before_rounds(effects) for workload in self.workloads)
-            plain_rounds = partial(_run_plain_rounds, rounds, options.rounds or 1)
-            # Without a schedule before them, the workloads would rest before they have stored anything.
-            runs_only_idle = rounds.is_slow_under_load and options.has_many_workloads and options.has_schedule
-            if runs_only_idle and await inject_while_idle(self.workloads, plain_rounds, self.recorder):
-                continue
-            await rounds.run(rounds.weight * options.share_s, options.rounds)
-            if rounds.repeats_idle and self._has_idle_faults and not options.rounds:
-                await inject_while_idle(self.workloads, plain_rounds, self.recorder)
+            await self._unless_ended(self._run_schedules(ambush, options.schedule_s, phases))
+        for create_rounds in (fault.rounds for fault in map(fault_named, options.faults) if fault.rounds):
+            if not self.must_end.is_set():
+                self.progress(next(phases))
+                await self._run_rounds(create_rounds, ambush)
+        if self.must_end.is_set():
+            self.recorder.record_fault("info", FAILED_FAST)
+            self.progress(Notice("--fail-fast: no further fault is injected"))
         if self.clocks is not None:
             await self.clocks.reset()
 
-    async def _run_schedules(self, ambush: Ambush | None, duration_s: float) -> None:
+    async def _unless_ended(self, schedules: Coroutine[Any, Any, None]) -> None:
+        """Run the schedules, but abandon them once the faults must end. Healing then undoes the active ones."""
+
+        async def wait_for_end() -> None:
+            await self.must_end.wait()
+            while self.nemesis.steps.in_progress:  # A node that is half started could not be healed.
+                await asyncio.sleep(STEP_POLL_S)
+            work.cancel()
+            await self.nemesis.stop()
+
+        work = asyncio.create_task(schedules, name="schedules")
+        ending = asyncio.create_task(wait_for_end(), name="fail fast")
+        try:
+            await asyncio.wait([work])
+            if not work.cancelled():
+                work.result()
+        finally:
+            await cancel_and_wait([work, ending])
+
+    async def _run_rounds(self, create_rounds: type[FaultRounds], ambush: Ambush | None) -> None:
+        """A round cannot be undone, so one that has begun is finished even if the faults must end."""
+        options = self.options
+        assert isinstance(self.cluster, LocalCluster), "these faults need the nodes' directories"
+        keep_node_log = partial(keep_log, self.cluster.layout, into=self.logs)
+        rounds = create_rounds(self.cluster, self.recorder, options.seed, self.progress, keep_node_log)
+        rounds.probes = self.probes
+        rounds.ambush = ambush
+        rounds.must_end = self.must_end.is_set
+        effects = step_named(rounds.evidence).effects
+        await run_together(workload.before_rounds(effects) for workload in self.workloads)
+        plain_rounds = partial(_run_plain_rounds, rounds, options.rounds or 1)
+        # Without a schedule before them, the workloads would rest before they have stored anything.
+        runs_only_idle = rounds.is_slow_under_load and options.has_many_workloads and options.has_schedule
+        if runs_only_idle and await inject_while_idle(self.workloads, plain_rounds, self.recorder):
+            return
+        async with self._expecting_fault() if effects & Effect.KILLS else nullcontext():
+            await rounds.run(rounds.weight * options.share_s, options.rounds)
+        await self._sprint()
+        if rounds.repeats_idle and self._has_idle_faults and not options.rounds and not self.must_end.is_set():
+            await inject_while_idle(self.workloads, plain_rounds, self.recorder)
+
+    async def _run_schedules(self, ambush: Ambush | None, duration_s: float, phases: Iterator[Phase]) -> None:
         """Run the timeline and the random faults side by side, and wait until their nodes have caught up."""
         options = self.options
         nemesis = self.nemesis
@@ -111,16 +161,66 @@ class FaultPhase:
             must_wait=timeline.takes_node_down_soon,
         )
         await schedule.start()
-        # Plan for the whole run, because the schedule's share of it may be too short to include every kind of fault.
-        plan = plan_faults(options.seed, options.duration_s, options.faults)
-        await run_together([timeline.run(), schedule.run(plan, duration_s)])
-        await schedule.settle()
+        if options.has_tour:
+            duration_s -= await self._run_tour(schedule, phases)
+        phase = next(phases)
+        if duration_s > 0:
+            self.progress(phase)
+            # Plan for the whole run, because the schedule's share of it may be too short for every kind of fault.
+            plan = plan_faults(options.seed, options.duration_s, options.faults)
+            await run_together([timeline.run(), schedule.run(plan, duration_s)])
+            await schedule.settle()
         if options.timeline:  # It may have destroyed a shard, which this reports without waiting for a timeout.
             await wait_until_converged(self.cluster, HEAL_TIMEOUT_S)
             await timeline.settle()
-        if duration_s >= AIMED_RUN_S_MIN:
-            await schedule.add_aimed_kill()
-        await self._finish_schedule(schedule)
+        if options.has_random_faults and not options.is_quick:
+            self.progress(next(phases))
+            if duration_s >= AIMED_RUN_S_MIN:
+                await schedule.add_aimed_kill()
+            await self._finish_schedule(schedule)
+
+    async def _run_tour(self, schedule: RandomSchedule, phases: Iterator[Phase]) -> float:
+        """Inject the faults of the tour, each followed by a sprint. Return how many seconds that took."""
+        now_s = asyncio.get_running_loop().time
+        self.progress(next(phases))
+        await self._sprint(has_had_fault=False)
+        await asyncio.sleep(LOAD_S_MIN)
+        began_s = now_s()
+        shards = range(1, self.options.shards + 1)
+        wanted = self.probes.wanted_shards if self.probes else shards
+        staged_shard = min(wanted)
+        other_shards = itertools.cycle([shard for shard in shards if shard != staged_shard] or shards)
+        for fault, is_staged in plan_tour(self.options):
+            self.progress(next(phases))
+            fault = fault._replace(shard=staged_shard if is_staged else next(other_shards))
+            # The probes of a pause must reach the deposed leader within an election timeout of its return.
+            async with self._expecting_fault(holds_to_end=fault.kind is Pause):
+                await schedule.run_alone(fault, may_stage=is_staged)
+            await self._sprint()
+            if self.probes is not None and is_staged:
+                self.probes.keep_to_missed()
+        if self.probes is not None and now_s() - began_s < self.options.schedule_s:
+            self.probes.include_all()
+        return now_s() - began_s
+
+    def _expecting_fault(self, *, holds_to_end: bool = False) -> AbstractAsyncContextManager[None]:
+        if self.sequences is None or not self.options.has_tour:
+            return nullcontext()
+        return self.sequences.expecting_fault(holds_to_end=holds_to_end)
+
+    async def _sprint(self, *, has_had_fault: bool = True) -> None:
+        """The workloads rest meanwhile. So do the journeys before the first fault, when they have nothing to check."""
+        if self.sequences is None or not self.options.has_tour:
+            return
+        running = (SequenceRunner, ScenarioRunner) if has_had_fault else SequenceRunner
+        resting = [workload for workload in self.workloads if not isinstance(workload, running)]
+        for workload in resting:
+            workload.quiet = True
+        try:
+            await self.sequences.sprint(SPRINT_S_MAX, self.must_end.is_set)
+        finally:
+            for workload in resting:
+                workload.quiet = False
 
     async def _finish_schedule(self, schedule: RandomSchedule) -> None:
         """Repeat the failovers that probes have missed, and kill a leader of idle services.
@@ -129,6 +229,8 @@ class FaultPhase:
         """
 
         async def repeat_and_kill() -> bool:
+            if self.options.has_tour:
+                await self.inspect()
             await schedule.repeat_missed_failovers()
             return await schedule.add_plain_kill()
 
@@ -138,11 +240,12 @@ class FaultPhase:
 
     @property
     def _has_idle_faults(self) -> bool:
-        return self.options.duration_s >= AIMED_RUN_S_MIN and not self.options.timeline
+        options = self.options
+        return options.duration_s >= AIMED_RUN_S_MIN and not options.timeline and not options.is_quick
 
     def _create_ambush(self) -> Ambush | None:
         options = self.options
-        if not options.aims_faults or not isinstance(self.cluster, LocalCluster):
+        if not options.aims_faults or options.is_quick or not isinstance(self.cluster, LocalCluster):
             return None
         may_partition = options.has_effect(Effect.PARTITIONS)
         return Ambush(self.nemesis, self.cluster, options.seed, self.monitor.record_hit, may_partition=may_partition)

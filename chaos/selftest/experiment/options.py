@@ -25,7 +25,9 @@ FULL_RATE_WORKLOADS_MAX = 4
 REDUCED_INTENSITY = 0.1
 """With more workloads, each runs at this share of its rate, so that they do not overload a small host."""
 SELF_PACED_INTENSITY = 0.4
-"""With `--rate`, only the workloads that keep their own pace are slowed down, and less."""
+"""With `--rate`, only those that keep their own pace are slowed down, and less, unless sequences need the host."""
+FULL_DURATION_S = 15.0
+"""A shorter run has fewer sequences, so that their last round does not dominate its time."""
 
 
 class Options(msgspec.Struct, frozen=True):
@@ -64,6 +66,10 @@ class Options(msgspec.Struct, frozen=True):
     """Whether replicas are also compared soon after each recovery, which blocks their nodes for a moment."""
     is_brief: bool = False
     """Whether the run leaves out the probes and the sequences, which would double its time."""
+    is_quick: bool = False
+    """Whether the run leaves out what takes long and seldom finds a bug, such as the repeats of missed failovers."""
+    fails_fast: bool = False
+    """Whether the faults end as soon as the running process knows of a violation."""
     rate: int | None = None
     """Replaces `RATE_PER_S`."""
     file: str = ""
@@ -84,7 +90,11 @@ class Options(msgspec.Struct, frozen=True):
     @property
     def has_schedule(self) -> bool:
         """Whether some faults do not run in rounds. Without any fault, an empty schedule takes the time."""
-        return not self.faults or bool(self.timeline) or not all(fault_named(name).rounds for name in self.faults)
+        return not self.faults or bool(self.timeline) or self.has_random_faults
+
+    @property
+    def has_random_faults(self) -> bool:
+        return not all(fault_named(name).rounds for name in self.faults)
 
     @property
     def share_s(self) -> float:
@@ -105,6 +115,17 @@ class Options(msgspec.Struct, frozen=True):
         return len(self.workloads) >= CROWDED_WORKLOADS_MIN
 
     @property
+    def favours_sequences(self) -> bool:
+        """Whether the sequences get most of the host. Many workloads would leave each service only a few steps."""
+        is_long_enough = self.is_quick or self.duration_s >= FULL_DURATION_S
+        return self.has_many_workloads and is_long_enough and not self.obstacle_to_probes
+
+    @property
+    def has_tour(self) -> bool:
+        """Whether the scheduled faults begin with one of each kind; see `tour.py`."""
+        return self.has_random_faults and not self.timeline and (self.is_quick or self.favours_sequences)
+
+    @property
     def obstacle_to_probes(self) -> str:
         """What must change for the run to get probes and sequences, or ""."""
         if self.is_crowded:  # On a saturated host, most probes miss their occasion.
@@ -116,7 +137,8 @@ class Options(msgspec.Struct, frozen=True):
         """The share of its usual rate at which a workload runs, unless `rate` sets its pace."""
         if not self.has_many_workloads:
             return 1.0
-        return REDUCED_INTENSITY if self.rate is None or self.is_crowded else SELF_PACED_INTENSITY
+        is_reduced = self.rate is None or self.is_crowded or self.favours_sequences
+        return REDUCED_INTENSITY if is_reduced else SELF_PACED_INTENSITY
 
     @property
     def storage_scale(self) -> int:

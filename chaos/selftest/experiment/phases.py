@@ -43,6 +43,8 @@ async def run_under_load(
     faults: Coroutine[Any, Any, None],
     progress: Progress,
     reading: Phase = READING_BACK,
+    *,
+    reads_together: bool = False,
 ) -> None:
     """Run the workloads until `faults` returns. Then heal the cluster, wait for it to converge, and read back.
 
@@ -51,6 +53,8 @@ async def run_under_load(
 
     `faults` is the coroutine that injects the faults, and `nemesis` undoes them, also after an error or a
     cancellation. If a workload fails, the faults are stopped and its error is raised.
+
+    With `reads_together`, the workloads read back at the same time. That suits light ones, which mostly wait.
     """
     try:
         await _run_until_faults_end(workloads, nemesis, faults, progress, healing_phase(reading))
@@ -67,8 +71,12 @@ async def run_under_load(
         raise
     recorder.record_fault("ok", "healed")
     progress(reading)
-    for workload in workloads:
+
+    async def read_back(workload: BaseWorkload) -> None:
         await wait_with_progress(_final_reads_of(workload), workload.read_back(), READ_BACK_TIMEOUT_S, progress)
+
+    for group in [workloads] if reads_together else [[workload] for workload in workloads]:
+        await run_together(map(read_back, group))
 
 
 async def _run_until_faults_end(

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 import shutil
 import time
-from collections.abc import Callable, Sequence
-from contextlib import AsyncExitStack
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 import msgspec
 
@@ -20,7 +20,6 @@ from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.nemesis.catalog import cuts_clients, step_named
 from tenfold.chaos.nemesis.client_links import ClientLinks
 from tenfold.chaos.nemesis.effects import Effect
-from tenfold.chaos.nemesis.failover import FailoverObserver
 from tenfold.chaos.nemesis.faults.clock import ClockFaults
 from tenfold.chaos.nemesis.real_target import PausableWorkers, RealTarget
 from tenfold.chaos.nemesis.runner import Nemesis
@@ -28,6 +27,7 @@ from tenfold.chaos.nemesis.schedules.random import PlannedFault, RandomSchedule,
 from tenfold.chaos.selftest.bugs.planted_node import wrapper_for
 from tenfold.chaos.selftest.checkers.leaders import record_loop_lag
 from tenfold.chaos.selftest.checkers.result import CheckResult, Progress
+from tenfold.chaos.selftest.experiment.alarms import Alarms
 from tenfold.chaos.selftest.experiment.artifacts import (
     HISTORY,
     LOGS,
@@ -44,7 +44,6 @@ from tenfold.chaos.selftest.experiment.scenarios import choose_scenarios, create
 from tenfold.chaos.selftest.experiment.sequences import (
     create_sequences,
     create_twin,
-    favours_sequences,
     record_absence,
     workload_rate_beside_sequences,
 )
@@ -60,13 +59,16 @@ from tenfold.chaos.selftest.recovery.limits import use_small_limits
 from tenfold.chaos.selftest.recovery.monitor import RecoveryMonitor
 from tenfold.chaos.selftest.recovery.node_logs import NodeLogs
 from tenfold.chaos.selftest.recovery.protocol_canary import ProtocolCanary
+from tenfold.chaos.selftest.scenarios.failovers import FailoverProbes
 from tenfold.chaos.selftest.scenarios.runner import ScenarioRunner
+from tenfold.chaos.selftest.sequences.runner import SequenceRunner
 from tenfold.chaos.selftest.tap.connections import follow_partitions
 from tenfold.chaos.selftest.waiting import wait_with_progress
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, run_together, start_task
-from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, ProcessContext, WorkloadContext
+from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, FinalCheck, ProcessContext, WorkloadContext
 from tenfold.chaos.selftest.workloads.registry import load_spec, shown_workload_name
 from tenfold.client.clusters import create_client
+from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.local.power import prepare_for_power_cuts
@@ -74,6 +76,8 @@ from tenfold.cluster.renamed import standard_fault_name
 from tenfold.cluster.topology import Topology
 
 CLIENTS = 4
+
+Workload = TypeVar("Workload", bound=BaseWorkload)
 
 
 class Outcome(NamedTuple):
@@ -175,7 +179,7 @@ class _Experiment:
     ) -> None:
         self._cluster = cluster
         self._twin = twin
-        self._favours_sequences = twin is not None and favours_sequences(options)
+        self._favours_sequences = twin is not None and options.favours_sequences
         self._clocks = ClockFaults(cluster.faults, cluster.nodes, options.seed) if "clock" in options.faults else None
         self._links = ClientLinks(cluster) if any(map(cuts_clients, options.all_faults)) else None
         self._options = options
@@ -184,7 +188,9 @@ class _Experiment:
         # Some workloads start worker processes. Each writes its own history here, in a folder named after the workload.
         self._worker_histories = directory / "parts"
         self._logs = directory / LOGS
-        self._probes: FailoverObserver | None = None
+        self._probes: FailoverProbes | None = None
+        self._sequences: SequenceRunner | None = None
+        self._alarms = Alarms(progress)
         self._monitor: RecoveryMonitor  # created with the history
         self._canary_client = follow_partitions(create_client(cluster), self._links)
         self._open_workloads = AsyncExitStack()
@@ -206,6 +212,7 @@ class _Experiment:
                     stack.push_async_callback(self._clocks.reset)  # in case the run fails before it can heal
                     await self._clocks.start()
                 recorder = stack.enter_context(Recorder(self._history_path, header, start=self._start_ns))
+                recorder.listeners.append(self._alarms.notice)
                 stack.callback(start_task(record_loop_lag(recorder), "lag").cancel)
                 stack.enter_context(NodeLogs(self._cluster, recorder))
                 self._monitor = RecoveryMonitor(self._cluster, recorder, timeline)
@@ -218,13 +225,7 @@ class _Experiment:
                 await self._inject_while_idle(recorder)
                 await stack.enter_async_context(self._open_workloads)
                 context = self._create_context(recorder, slots)
-                sequences = await self._open_sequences(context)
-                scenarios = await self._open_scenarios(context)
-                workloads = [
-                    await self._open_workload(name, load_spec(name).create, context) for name in self._options.workloads
-                ]
-                workloads += await self._open_canaries(context)
-                await self._run_workloads([*workloads, *sequences, *scenarios], context)
+                await self._run_workloads(await self._open_all(context), context)
         finally:
             files = sorted(self._worker_histories.glob("*/*.jsonl"))
             merge_worker_histories(self._history_path, {file: file.parent.name for file in files})
@@ -281,9 +282,28 @@ class _Experiment:
         rate_per_s = workload_rate_beside_sequences(options) if self._favours_sequences else options.workload_rate_per_s
         return WorkloadContext(recorder, slots, options.shards, options.seed, rate_per_s, processes)
 
+    async def _open_all(self, context: WorkloadContext) -> list[BaseWorkload]:
+        """Open the workloads, the canaries, the sequences and the scenarios, and return them in that order."""
+        checks: list[BaseWorkload] = []
+        workloads: list[BaseWorkload] = []
+
+        async def open_checks() -> None:
+            checks.extend([*await self._open_sequences(context), *await self._open_scenarios(context)])
+
+        async def open_workloads() -> None:
+            for name in self._options.workloads:
+                workloads.append(await self._open_workload(name, load_spec(name).create, context))
+
+        if self._favours_sequences:  # Both mostly wait for other processes to start.
+            await run_together([open_checks(), open_workloads()])
+        else:
+            await open_checks()
+            await open_workloads()
+        return [*workloads, *await self._open_canaries(context), *checks]
+
     async def _open_workload(
-        self, name: str, create: Callable[[WorkloadContext], BaseWorkload], shared: WorkloadContext
-    ) -> BaseWorkload:
+        self, name: str, create: Callable[[WorkloadContext], Workload], shared: WorkloadContext
+    ) -> Workload:
         """Create and open a workload, whose events and worker histories are marked with `name`."""
         assert shared.processes is not None
         history_directory = self._worker_histories / Path(name).name  # The name of a workload file is its path.
@@ -311,7 +331,8 @@ class _Experiment:
             record_absence(self._options, context.recorder)
             return []
         create = partial(create_sequences, self._options, self._cluster, self._twin, self._links)
-        return [await self._open_workload("sequences", create, context)]
+        self._sequences = await self._open_workload("sequences", create, context)
+        return [self._sequences]
 
     async def _open_scenarios(self, context: WorkloadContext) -> list[BaseWorkload]:
         has_twin = self._twin is not None
@@ -333,16 +354,27 @@ class _Experiment:
         worker_pools = [workload for workload in workloads if isinstance(workload, PausableWorkers)]
         nemesis = await self._create_nemesis(recorder, worker_pools)
         specs = [load_spec(name) for name in self._options.workloads]
+        checks = [
+            check for spec in specs for check in spec.final_checks if not (check.runs_alone and self._options.is_quick)
+        ]
         compares_under_load = self._options.compares_under_load
         try:
             async with AsyncExitStack() as observers:
                 for observe in dict.fromkeys(observe for spec in specs for observe in spec.observers):
                     await observers.enter_async_context(observe(context))
                 async with self._monitor.observing(self._progress, compares_under_load=compares_under_load):
-                    faults = self._observe_faults(nemesis, recorder, workloads)
-                    reading = reading_phase(self._options)
-                    await run_under_load(self._cluster, workloads, recorder, nemesis, faults, self._progress, reading)
-            checks = [check for spec in specs for check in spec.final_checks]
+                    inspect = partial(self._inspect, checks, context)
+                    faults = self._observe_faults(nemesis, recorder, workloads, inspect)
+                    await run_under_load(
+                        self._cluster,
+                        workloads,
+                        recorder,
+                        nemesis,
+                        faults,
+                        self._progress,
+                        reading_phase(self._options),
+                        reads_together=self._favours_sequences,
+                    )
             await run_final_checks(checks, context, self._open_workloads, self._progress)
         except RecoveryError as error:  # recorded, because the verdict comes from the history alone
             recorder.record_fault("fail", "healed", error=str(error))
@@ -351,7 +383,19 @@ class _Experiment:
             recorder.record_fault("fail", INTERRUPTED)
             raise
 
-    async def _observe_faults(self, nemesis: Nemesis, recorder: Recorder, workloads: Sequence[BaseWorkload]) -> None:
+    async def _inspect(self, checks: Sequence[FinalCheck], context: WorkloadContext) -> None:
+        """Run the final checks that are also due after the tour. Raises RecoveryError."""
+        due = [check for check in checks if check.runs_after_tour]
+        with suppress(TenfoldError):  # The cluster has not been healed yet, and they run again when it has.
+            await run_final_checks(due, context, self._open_workloads, self._progress)
+
+    async def _observe_faults(
+        self,
+        nemesis: Nemesis,
+        recorder: Recorder,
+        workloads: Sequence[BaseWorkload],
+        inspect: Callable[[], Awaitable[None]],
+    ) -> None:
         """Inject the faults, and observe meanwhile whether the cluster serves."""
         async with self._monitor.observing_service(self._canary_client, nemesis):
             await FaultPhase(
@@ -365,6 +409,9 @@ class _Experiment:
                 clocks=self._clocks,
                 logs=self._logs,
                 progress=self._progress,
+                sequences=self._sequences,
+                must_end=self._alarms.raised if self._options.fails_fast else asyncio.Event(),
+                inspect=inspect,
             ).run()
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from tenfold.chaos.nemesis.client_links import ClientLinks
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.selftest.experiment.options import Options
-from tenfold.chaos.selftest.experiment.sequences import BACKGROUND_PROBE_PAUSE_S, favours_sequences
+from tenfold.chaos.selftest.experiment.sequences import BACKGROUND_PROBE_PAUSE_S
 from tenfold.chaos.selftest.history import Recorder
 from tenfold.chaos.selftest.scenarios.scenario import InBackground, OnFailover, Scenario
 from tenfold.chaos.selftest.scenarios.stage import BACKGROUND_PAUSE_S, Stage
@@ -51,5 +51,5 @@ def create_stage(
         options.seed,
         has_clock_faults=options.has_effect(Effect.SKEWS_CLOCK),
         follow_partitions=lambda client: follow_partitions(client, links),
-        background_pause_s=BACKGROUND_PROBE_PAUSE_S if has_twin and favours_sequences(options) else BACKGROUND_PAUSE_S,
+        background_pause_s=BACKGROUND_PROBE_PAUSE_S if has_twin and options.favours_sequences else BACKGROUND_PAUSE_S,
     )

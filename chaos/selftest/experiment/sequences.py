@@ -8,7 +8,7 @@ from functools import partial
 from tenfold.chaos.nemesis.catalog import step_named
 from tenfold.chaos.nemesis.client_links import ClientLinks
 from tenfold.chaos.nemesis.effects import Effect
-from tenfold.chaos.selftest.experiment.options import RATE_PER_S, Options
+from tenfold.chaos.selftest.experiment.options import FULL_DURATION_S, RATE_PER_S, Options
 from tenfold.chaos.selftest.history import SEQUENCE, Event, Recorder
 from tenfold.chaos.selftest.sequences.dice import Conditions
 from tenfold.chaos.selftest.sequences.runner import Access, Plan, SequenceRunner
@@ -21,22 +21,17 @@ from tenfold.client.clusters import create_client
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.local_cluster import LocalCluster
 
-FULL_DURATION_S = 15.0
-"""A shorter run has fewer sequences, so that their last round does not dominate its time."""
 RATE_SHARE_MIN = 0.5
-"""So has a run with a low `--rate`, down to this share."""
-LANES_PER_SERVICE = 16
+"""A run with a low `--rate` has fewer sequences, down to this share."""
+LANES_PER_SERVICE = 12
+QUICK_LANES_PER_SERVICE = 8
 TURNS_PER_SERVICE = 4
-STEPS_PER_SERVICE = 1000
-WORKLOADS_RATE_SHARE_MIN = 0.4
+STEPS_PER_LANE = 8
+"""The budget for each fault of a tour: the contents, a retry, the routine step, and a few more."""
+WORKLOADS_RATE_SHARE_MIN = 0.25
 STEPS_PER_S = 72.0
 BACKGROUND_PROBE_PAUSE_S = 8.0
 """In a run that favours sequences, the repetitive load yields to them by these three."""
-
-
-def favours_sequences(options: Options) -> bool:
-    """Return whether the sequences get most of the host. Many workloads would leave each service only a few steps."""
-    return options.has_many_workloads and options.duration_s >= FULL_DURATION_S
 
 
 def workload_rate_beside_sequences(options: Options) -> float:
@@ -77,8 +72,10 @@ def create_sequences(
     rate_share = max(RATE_SHARE_MIN, (options.rate or RATE_PER_S) / RATE_PER_S)
     intensity = min(1.0, options.duration_s / FULL_DURATION_S, rate_share)
     plan = Plan(load_tables(options.workloads), options.seed, conditions, intensity)
-    if favours_sequences(options):
-        plan = plan._replace(lanes_min=LANES_PER_SERVICE, turns=TURNS_PER_SERVICE, steps=STEPS_PER_SERVICE)
+    if options.favours_sequences or options.has_tour:
+        lanes = QUICK_LANES_PER_SERVICE if options.is_quick else LANES_PER_SERVICE
+        steps = lanes * STEPS_PER_LANE if options.has_tour else 0
+        plan = plan._replace(lanes_min=lanes, turns=TURNS_PER_SERVICE, steps=steps)
     return SequenceRunner(
         context.recorder,
         plan,

@@ -367,6 +367,7 @@ def repeat_command(header: Header) -> str:
     words += msgspec.convert(options.get("topology", {}), Topology).options()
     if options.get("lock_ttl_ms"):
         words += ["--lock-ttl", f"{options['lock_ttl_ms'] / 1000:g}s"]
+    words += [flag for name, flag in (("is_quick", "--quick"), ("fails_fast", "--fail-fast")) if options.get(name)]
     if options.get("strict_timing"):
         words.append("--strict-timing")
     if options.get("fencing") is False:

@@ -25,7 +25,7 @@ class FailoverProbes:
         self._start = start
         self._exercised = exercised
         self._missed: Mapping[Scenario, OnFailover] = {}  # Repeats leave out the others, whose load made these late.
-        self._trials: list[asyncio.Task[None]] = []
+        self._trials: dict[asyncio.Task[None], Scenario] = {}
         self._failovers: list[Failover] = []
         self._fixed_shards = {
             probe: shard_of(needs.routing_key, stage.shards) for probe, needs in probes.items() if needs.routing_key
@@ -38,11 +38,13 @@ class FailoverProbes:
         failover.clock = self._stage.now_s
         self._failovers.append(failover)
         probes = self._probes if failover.is_clean else self._missed or self._probes
+        if failover.is_pause and not any(earlier.is_pause for earlier in self._failovers[:-1]):
+            probes = {probe: needs for probe, needs in self._probes.items() if probe in probes or needs.may_ask_deposed}
         for probe, needs in probes.items():
             shard = self._fixed_shards.get(probe, failover.shards[0])
             lacks_fault = (needs.asks_deposed and not failover.is_pause) or (needs.needs_crash and failover.is_clean)
             if shard in failover.shards and not lacks_fault and (trial := self._start(probe, failover, shard)):
-                self._trials.append(trial)
+                self._trials[trial] = probe
         await failover.prepared.wait()
 
     async def have_missed(self, *, is_pause: bool) -> bool:
@@ -57,6 +59,15 @@ class FailoverProbes:
         self._missed = {probe: needs for probe, needs in self._probes.items() if probe not in self._exercised}
         self.wants_unconfirmed_writes = any(needs.needs_unconfirmed_writes for needs in self._missed.values())
         return is_any_missing()
+
+    def keep_to_missed(self) -> None:
+        """Leave the probes that have had their occasion, or may still have it, out of the next failovers."""
+        running = {probe for trial, probe in self._trials.items() if not trial.done()}
+        settled = {*self._exercised, *running}
+        self._missed = {probe: needs for probe, needs in self._probes.items() if probe not in settled}
+
+    def include_all(self) -> None:
+        self._missed = {}
 
     def release(self) -> None:
         """Let all probes go on. A run that ends early leaves its last failover unfinished."""

@@ -11,6 +11,7 @@ guarantee.py        the guarantee that sequences check
 generator.py        draws the steps of a sequence
 orders.py           counts the orders of operations, faults and retries
 turns.py            limits how many sequences take a step at once
+pacing.py           lets the sequences and the faults take turns
 runner.py           runs sequences between the faults
 sequence.py         runs one step on both sides, and records it
 failed_writes.py    repeats failed writes after healing

@@ -22,7 +22,7 @@ from tenfold.chaos.selftest.checkers.result import CheckResult, Witness
 from tenfold.chaos.selftest.history import Event, History, HistoryError, line_of_event
 from tenfold.chaos.selftest.sequences.guarantee import TRANSPARENT
 from tenfold.chaos.selftest.sequences.replies import reports_loss
-from tenfold.chaos.selftest.sequences.steps import CONTENTS, Comparison, Script
+from tenfold.chaos.selftest.sequences.steps import CONTENTS, TOO_OLD, Comparison, Script
 from tenfold.chaos.selftest.sequences.story import FailedSequence, RecordedStep, find_node_faults
 
 
@@ -35,6 +35,7 @@ class Findings(NamedTuple):
     """The sequence of each violation."""
     losses: list[Comparison]
     """The differing steps that have proved an acknowledged write to be lost."""
+    low_confidence_reasons: list[str]
 
 
 def add_sequence_findings(check: CheckResult, history: History, guarantees: Iterable[Guarantee]) -> CheckResult:
@@ -44,12 +45,15 @@ def add_sequence_findings(check: CheckResult, history: History, guarantees: Iter
         lost = len(findings.losses)  # Steps are no operations of the history, so these have not been counted yet.
         result = msgspec.structs.replace(check.result, acknowledged=check.result.acknowledged + lost)
         check = replace(check, result=result).with_findings(findings.violations, findings.undecided, lost=lost)
+    if findings.low_confidence_reasons:
+        reasons = [*check.low_confidence_reasons, *findings.low_confidence_reasons]
+        check = replace(check, result=msgspec.structs.replace(check.result, weak=True), low_confidence_reasons=reasons)
     return replace(check, guarantees=[*check.guarantees, *findings.rows])
 
 
 def check_sequences(history: History, guarantees: Iterable[Guarantee]) -> Findings:
     """Compare the recorded replies. A history of an earlier release has none. Raises HistoryError."""
-    findings = Findings([], [], [], [], [])
+    findings = Findings([], [], [], [], [], [])
     for guarantee in guarantees:
         name = guarantee.full_name("")
         events = [event for event in history.sequences if event.f == guarantee.service]
@@ -85,6 +89,10 @@ def _check_service(guarantee: Guarantee, events: Sequence[Event], history: Histo
         f"{format_count(sum(map(len, sequences.values())), 'step')} of {format_count(len(sequences), 'sequence')} "
         f"matched the twin, with {format_count(occasions, 'comparison')} of the contents after a fault"
     )
+    if too_old := sum(event.note == TOO_OLD for event in events):
+        dropped = f"{format_count(too_old, 'sequence')} grew too old to be compared to the end"
+        evidence += f"; {dropped}"
+        findings.low_confidence_reasons.append(f"{dropped}; use a host that is less busy")
     findings.rows.append(guarantee.assess(occasions, evidence, findings.violations, unanswered))
 
 

@@ -5,15 +5,17 @@ and some rounds only drain. Otherwise objects would rarely be empty or large (Gr
 2012). Of a few candidates for each step, the one with the rarest order wins; see `orders.py`.
 
 A node recognises a retry by state that no read returns. A sequence therefore retries its writes whenever that state may
-have been lost: after a fault, and after steps that have removed data.
+have been lost: after a fault, and after steps that have removed data. Likewise, a read may return an object's settings
+although the node no longer applies them. After a fault, a sequence therefore often takes its table's *routine* step.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from enum import StrEnum
 from typing import NamedTuple
 
-from tenfold.chaos.selftest.sequences.dice import Dice
+from tenfold.chaos.selftest.sequences.dice import Dice, Maybe
 from tenfold.chaos.selftest.sequences.orders import FAULT, Order, OrderCounts, orders_of_repetition, orders_of_step
 from tenfold.chaos.selftest.sequences.steps import RETRY, Loss, Step
 from tenfold.chaos.selftest.sequences.table import Operation, Role, Table
@@ -32,6 +34,16 @@ LOSS_IN_FAULT_SHARE = 0.4
 """The share of rounds whose last reply is held back until the next fault, so that a new leader gets the retry."""
 RETRY_AFTER_DRAINING_SHARE = 0.3
 EARLY_ENDING_SHARE = 0.5
+ROUTINE_SHARE = 0.6
+"""The share of faults that the routine step follows. It may store data again, which the other steps should not find."""
+
+
+class BeforeFault(StrEnum):
+    """What a sequence does just before a fault that is announced. The sequences of a table take these in turn."""
+
+    EMPTIES = "empties"
+    LOSES_REPLY = "loses a reply"
+    RESTS = "rests"
 
 
 class Candidate(NamedTuple):
@@ -57,9 +69,12 @@ class StepGenerator:
         self._trail: list[str] = []
         self._writes: dict[int, Step] = {}  # by their position in the trail
         self._is_retry_due = False
+        self._routine = self._operations.get(table.routine)
+        self._is_routine_due = False
 
     def note_fault(self) -> None:
         self._is_retry_due = True
+        self._is_routine_due = self._routine is not None and self._dice.random() < ROUTINE_SHARE
         if FAULT not in self._trail[-1:]:
             self._trail.append(FAULT)
 
@@ -73,8 +88,32 @@ class StepGenerator:
         only_drains = dice.random() < DRAINING_SHARE
         for remaining in reversed(range(dice.randint(*STEPS_PER_ROUND))):
             yield from self._retry_if_due()
+            yield from self._take_routine_if_due()
             loss = self._draw_loss(is_last=not remaining)
             yield self._draw(self._draining if only_drains else self._enabled, loss, may_repeat=not only_drains)
+
+    def draw_before_fault(self) -> Step | None:
+        """Return the step, if any, for the moment before a fault. It may interrupt a round.
+
+        One kind of step leaves a write that the client retries at the next leader. The other removes all data, so
+        that the next leader has nothing by which it could recognise the retries that follow the fault.
+        """
+        if self._opening:
+            return None
+        is_possible = {
+            BeforeFault.EMPTIES: bool(self._table.emptying) and self._can_retry(),
+            BeforeFault.LOSES_REPLY: self._table.uses_native_requests,
+            BeforeFault.RESTS: True,
+        }
+        orders = [(kind, FAULT) for kind in BeforeFault if is_possible[kind]]
+        rarest = min(orders, key=lambda order: self._counts.of_rarest([order]))
+        self._counts.add([rarest])
+        match rarest[0]:
+            case BeforeFault.EMPTIES:
+                return self._draw([self._operations[self._table.emptying]], Loss.NONE)
+            case BeforeFault.LOSES_REPLY:
+                return self._draw([entry for entry in self._enabled if entry.role is not Role.READS], Loss.IN_FAULT)
+        return None
 
     def ends_early(self) -> bool:
         """Draw whether the ending directly follows the last fault. Further rounds may delete what it would retry."""
@@ -95,6 +134,13 @@ class StepGenerator:
         is_due, self._is_retry_due = self._is_retry_due, False
         if is_due and self._can_retry():
             yield Step(RETRY)
+
+    def _take_routine_if_due(self) -> Iterator[Step]:
+        """It gets no optional argument, since that would override a setting."""
+        is_due, self._is_routine_due = self._is_routine_due, False
+        if is_due and (routine := self._routine):
+            required = {name: source for name, source in routine.arguments.items() if not isinstance(source, Maybe)}
+            yield self._draw([routine._replace(arguments=required)], Loss.NONE)
 
     def _draw_loss(self, *, is_last: bool) -> Loss:
         loss, share = (Loss.IN_FAULT, LOSS_IN_FAULT_SHARE) if is_last else (Loss.AT_ONCE, LOSS_SHARE)

@@ -3,8 +3,7 @@
 A *lane* runs one sequence after another. A sequence takes a round of steps, waits for a fault, and compares the
 contents. After a few rounds it removes its objects. Those that are alive when the cluster has healed get a last round.
 
-Beside other workloads on a small host, a step takes ten times as long as alone. A plan may therefore add two *sprints*,
-in which only the sequences run: one builds states before the first fault, and one examines them after healing.
+If the plan has a budget of steps, the lanes do not wait between their rounds, and `pacing.py` decides when they run.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ import itertools
 import math
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from random import Random
 from types import MappingProxyType
@@ -25,8 +24,9 @@ from tenfold.chaos.selftest.sequences.dice import Conditions, Dice
 from tenfold.chaos.selftest.sequences.failed_writes import FailedWrites
 from tenfold.chaos.selftest.sequences.generator import StepGenerator
 from tenfold.chaos.selftest.sequences.orders import OrderCounts
+from tenfold.chaos.selftest.sequences.pacing import Pacing
 from tenfold.chaos.selftest.sequences.replies import Incomparable, NotServed
-from tenfold.chaos.selftest.sequences.sequence import AGE_S_MAX, Stage, TwinSequence
+from tenfold.chaos.selftest.sequences.sequence import AGE_S_MAX, CALL_DEADLINE_S, Stage, TwinSequence
 from tenfold.chaos.selftest.sequences.steps import CONTENTS, REMOVE, Loss, Script, Step
 from tenfold.chaos.selftest.sequences.table import VARIANTS, Side, Table
 from tenfold.chaos.selftest.sequences.turns import Turns
@@ -41,14 +41,12 @@ STEP_PAUSE_S_MAX = 0.2
 REST_S_MAX = 0.5
 """A pause lasts at least as long as the twin's last step, which leaves more of a busy host to the workloads."""
 FAULT_WAIT_S = 4.0
+ANNOUNCED_FAULT_WAIT_S = 0.6 * CALL_DEADLINE_S
+"""How long a reply is held back for a fault that is being staged. Its retry needs the rest of the deadline."""
 FAULT_POLL_S = 0.2
 READ_RETRY_S = 0.3
 STOP_GRACE_S = 1.0
 FINAL_READ_ATTEMPTS = 4
-FIRST_SPRINT_SHARE = 0.4
-"""The share of a plan's steps at which the first sprint ends."""
-FIRST_SPRINT_S_MAX = 12.0
-LAST_SPRINT_S_MAX = 10.0
 
 
 class Access(NamedTuple):
@@ -75,7 +73,7 @@ class Plan(NamedTuple):
     turns: int | None = None
     """How many lanes of a service take a step at once. By default, all do."""
     steps: int = 0
-    """The number of steps for each service that the sprints try to reach."""
+    """The budget of each service, for the start and for each fault. 0 is for a schedule that does not wait for it."""
 
     def count_lanes(self, table: type[Table]) -> int:
         share = self.intensity / len({other.service for other in self.tables})
@@ -112,6 +110,8 @@ class SequenceRunner(BaseWorkload):
         self._stage = Stage(
             recorder, cluster.new_client, twin.start, count_faults, self._wait_for_fault, self._elapsed_s, Counter()
         )
+        services = [table.service for table in plan.tables]
+        self._pacing = Pacing(services, plan.steps, self._stage.compared_steps, count_faults)
         self._sides: list[Side] = []
         self._shared: dict[tuple[str, bool], object] = {}
         self._alive: dict[TwinSequence, StepGenerator | None] = {}  # A script has no generator.
@@ -141,29 +141,15 @@ class SequenceRunner(BaseWorkload):
         if plan.script is None:
             lanes = [table for table in plan.tables for _ in range(plan.count_lanes(table))]
             self._first_sequences = list(map(self._generate, lanes))
-        if plan.steps:
-            await self._start(run_together(map(self._sprint_ahead, self._first_sequences)), "sequences")
 
-    async def _sprint_ahead(self, generated: Generated) -> None:
-        _, sequence, generator, _ = generated
-        for step in self._draw_sprint(sequence, generator, FIRST_SPRINT_SHARE * self._plan.steps, FIRST_SPRINT_S_MAX):
-            loss = Loss.NONE if step.loss is Loss.IN_FAULT else step.loss
-            await self._perform_in_turn(sequence, Step(step.operation, step.arguments, loss), None)
+    async def sprint(self, timeout_s: float, must_end: Callable[[], bool] = lambda: False) -> None:
+        """Take steps without a pause, until every service has spent its budget."""
+        await self._pacing.sprint(timeout_s, must_end)
 
-    def _draw_sprint(
-        self, sequence: TwinSequence, generator: StepGenerator, goal: float, end_s: float
-    ) -> Iterator[Step]:
-        """Yield steps until the service has had `goal` of them, or the time is up."""
-
-        def goes_on() -> bool:
-            needs_steps = self._stage.compared_steps[sequence.service] < goal
-            return needs_steps and self._elapsed_s() < end_s and not sequence.has_ended
-
-        while goes_on():
-            for step in generator.draw_round():
-                yield step
-                if not goes_on():
-                    return
+    def expecting_fault(self, *, holds_to_end: bool = False) -> AbstractAsyncContextManager[None]:
+        """Return a context for injecting one fault. The lanes hold until it hits, or until the context ends."""
+        lanes = [sequence for sequence in self._alive if not sequence.has_ended]
+        return self._pacing.holding(lanes, outlasts_fault=holds_to_end)
 
     async def _prepare(self, side: Side) -> None:
         await side.client.start()
@@ -221,6 +207,8 @@ class SequenceRunner(BaseWorkload):
                 last = await run_steps(_while_young(sequence, generator.draw_round()))
                 if sequence.age_s > ROUNDS_AGE_S_MAX:
                     break
+                if self._plan.steps:
+                    continue
                 has_waited = last is not None and last.loss is Loss.IN_FAULT
                 if not has_waited and not sequence.has_ended:
                     await self._wait_for_fault(faults)
@@ -243,9 +231,9 @@ class SequenceRunner(BaseWorkload):
         last = None
         has_just_compared = False  # Frequent faults must leave time for other steps.
         while not sequence.has_ended and not self.stopping.is_set():
-            await self._wait_while_quiet()
+            await self._wait_for_pacing(sequence, generator)
             async with self._turns[sequence.service].take() as pass_turn_on:
-                if self.quiet or self.stopping.is_set():
+                if self.quiet or self.stopping.is_set() or not self._pacing.may_step(sequence.service):
                     continue
                 if self._stage.count_faults() > sequence.faults_checked and not has_just_compared:
                     generator.note_fault()
@@ -254,16 +242,31 @@ class SequenceRunner(BaseWorkload):
                     step = last = drawn
                 else:
                     break
-                if step.loss is Loss.IN_FAULT:
+                if step.loss is Loss.IN_FAULT and self._plan.steps:  # Such steps are taken when a fault is near.
+                    step = Step(step.operation, step.arguments, Loss.AT_ONCE)
+                elif step.loss is Loss.IN_FAULT:
                     pass_turn_on()
                 has_just_compared = step.operation == CONTENTS
                 if has_just_compared:
                     await self._compare_contents(sequence)
                 else:
                     await self._perform(sequence, step)
-                rest_s = min(REST_S_MAX, sequence.twin_latency_s)
-                await self.wait_for_stop(max(rest_s, pace.uniform(0, STEP_PAUSE_S_MAX)))
+                if not self._pacing.is_sprinting and not self._pacing.is_holding:
+                    rest_s = min(REST_S_MAX, sequence.twin_latency_s)
+                    await self.wait_for_stop(max(rest_s, pace.uniform(0, STEP_PAUSE_S_MAX)))
         return last
+
+    async def _wait_for_pacing(self, sequence: TwinSequence, generator: StepGenerator) -> None:
+        """Wait until the lane may take its next step. If a fault is announced meanwhile, take the step for that."""
+        pacing = self._pacing
+        await self._wait_while_quiet()
+        while not pacing.may_step(sequence.service) and not self.stopping.is_set():
+            if pacing.is_expected(sequence) and (step := generator.draw_before_fault()):
+                if step.loss is Loss.IN_FAULT:
+                    pacing.note_arrival(sequence)
+                await self._perform(sequence, step)
+            pacing.note_arrival(sequence)
+            await asyncio.sleep(FAULT_POLL_S)
 
     async def _wait_while_quiet(self) -> None:
         while self.quiet:
@@ -282,7 +285,8 @@ class SequenceRunner(BaseWorkload):
         return True
 
     async def _wait_for_fault(self, known_faults: int) -> None:
-        for _ in range(round(FAULT_WAIT_S / FAULT_POLL_S)):
+        wait_s = ANNOUNCED_FAULT_WAIT_S if self._pacing.is_holding else FAULT_WAIT_S
+        for _ in range(round(wait_s / FAULT_POLL_S)):
             if self._stage.count_faults() > known_faults or self.quiet or await self.wait_for_stop(FAULT_POLL_S):
                 return
 
@@ -306,7 +310,6 @@ class SequenceRunner(BaseWorkload):
 
     async def _finish(self, sequence: TwinSequence, generator: StepGenerator | None) -> None:
         """Compare the contents, and take further steps, which show the state that no read returns."""
-        sprint_end_s = self._elapsed_s() + LAST_SPRINT_S_MAX
         for attempt in range(1, FINAL_READ_ATTEMPTS + 1):
             is_last = attempt == FINAL_READ_ATTEMPTS
             if await self._perform_in_turn(sequence, Step(CONTENTS), Incomparable if is_last else None):
@@ -317,9 +320,8 @@ class SequenceRunner(BaseWorkload):
         steps: Iterable[Step] = ()
         if generator is not None:
             generator.note_fault()
-            if not generator.ends_early():
-                sprint = self._draw_sprint(sequence, generator, self._plan.steps, sprint_end_s)
-                steps = _while_young(sequence, itertools.chain(generator.draw_round(), sprint))
+            if not self._plan.steps and not generator.ends_early():  # A budget has paid for steps after each fault.
+                steps = _while_young(sequence, generator.draw_round())
             steps = itertools.chain(steps, generator.draw_ending())
         for step in itertools.chain(steps, [Step(CONTENTS), Step(REMOVE)]):
             await self._perform_in_turn(sequence, Step(step.operation, step.arguments), NotServed)

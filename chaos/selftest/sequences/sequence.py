@@ -20,7 +20,7 @@ from tenfold.chaos.selftest.sequences.replies import (
     find_difference,
     to_json,
 )
-from tenfold.chaos.selftest.sequences.steps import CONTENTS, Comparison, Loss, Script, Step, sequence_name
+from tenfold.chaos.selftest.sequences.steps import CONTENTS, TOO_OLD, Comparison, Loss, Script, Step, sequence_name
 from tenfold.chaos.selftest.sequences.table import Role, Table, reply_of
 from tenfold.chaos.selftest.workloads.generic.clients import TaskStarter
 from tenfold.client.client import Client
@@ -100,7 +100,7 @@ class TwinSequence:
             return False
         if self.age_s > AGE_S_MAX:
             self.has_ended = True
-            self._record("info", comparison(), note="the sequence was too old")
+            self._record("info", comparison(), note=TOO_OLD)
             return True
         self.has_ended = bool(find_difference(twin, cluster))
         calls.end_step(keeps_calls=is_write or self.has_ended)

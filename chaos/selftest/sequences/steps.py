@@ -14,6 +14,8 @@ REMOVE = "remove"
 """The operation of every table that deletes them."""
 RETRY = "retry"
 """The operation of every table that repeats earlier writes, which must not take effect again."""
+TOO_OLD = "the sequence was too old"
+"""The note of the step at which a sequence was dropped for its age."""
 
 
 class Loss(StrEnum):

@@ -93,6 +93,10 @@ class Table:
     """How many run at once, if a run has no other service."""
     opening: ClassVar[tuple[str, ...]] = ()
     """The operations with which every sequence begins."""
+    routine: ClassVar[str] = ""
+    """The operation whose replies or effects depend most on the objects' own settings."""
+    emptying: ClassVar[str] = ""
+    """The operation that removes all data, but keeps the objects, so that they must still recognise retries."""
     normalisers: ClassVar[Mapping[str, Normaliser]] = MappingProxyType({})
     """For each field of a reply that may differ without a fault, what is compared instead."""
     excluded: ClassVar[Mapping[str, str]] = MappingProxyType({})

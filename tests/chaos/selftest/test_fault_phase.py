@@ -1,4 +1,4 @@
-"""The random schedule shares a run's duration with the faults that come in rounds."""
+"""Which faults a run injects: its share of the random schedule, its tour, and none after `--fail-fast`."""
 
 import asyncio
 import io
@@ -11,7 +11,8 @@ from tenfold.chaos.nemesis.real_target import RealTarget
 from tenfold.chaos.nemesis.runner import Nemesis
 from tenfold.chaos.selftest.experiment import Options
 from tenfold.chaos.selftest.experiment.faults import FaultPhase
-from tenfold.chaos.selftest.history import Recorder, make_header
+from tenfold.chaos.selftest.experiment.forecast import fault_phases
+from tenfold.chaos.selftest.history import FAILED_FAST, Recorder, make_header
 from tests.chaos.nemesis.fake_cluster import FakeCluster
 from tests.client import virtual_time
 
@@ -29,8 +30,47 @@ def test_each_kind_runs_once_although_the_schedules_share_has_room_for_one_fault
         recorder = Recorder(io.BytesIO(), make_header(seed, {}, {}))
         nemesis = Nemesis(RealTarget(cluster), recorder)
         phase = FaultPhase(cluster, options, nemesis, recorder, Mock(), [], None, None, Path(), print)
-        await phase._run_schedules(None, duration_s=2.0)
+        await phase._run_schedules(None, 2.0, iter(fault_phases(options)))
         assert nemesis.injected == dict.fromkeys(KINDS, 1)
         assert clock() - start < 15, "it does not wait for the rest of the plan"
 
     virtual_time.run(main())
+
+
+def run_faults(options, *, end_after_s=None):
+    """Return the cluster, the events of the nemesis, and how long the faults took, including the healing."""
+    cluster = FakeCluster()
+    events = []
+
+    async def main():
+        loop = asyncio.get_running_loop()
+        start = loop.time()
+        recorder = Recorder(io.BytesIO(), make_header(options.seed, {}, {}))
+        recorder.fault_listeners.append(events.append)
+        nemesis = Nemesis(RealTarget(cluster), recorder)
+        phase = FaultPhase(cluster, options, nemesis, recorder, Mock(), [], None, None, Path(), print)
+        if end_after_s is not None:
+            loop.call_later(end_after_s, phase.must_end.set)
+        await phase.run()
+        await nemesis.heal()
+        return loop.time() - start
+
+    return cluster, events, virtual_time.run(main())
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_tour_has_each_kind_alone_with_the_kills_first_and_hits_several_shards(seed):
+    options = Options(seed=seed, duration_s=1.0, shards=6, faults=("latency", "pause", "kill"), is_quick=True)
+    cluster, events, _ = run_faults(options)
+    injected = [event for event in events if event.type == "invoke" and event.f.startswith(options.faults)]
+    assert [event.f.removesuffix("-both") for event in injected] == ["kill", "kill", "pause", "latency"]
+    assert "1" in injected[0].note and "2" in injected[1].note
+    assert all(len(down) == 1 for down in cluster.most_down)
+
+
+@pytest.mark.parametrize("end_after_s", [0.0, 1.2, 4.0])
+def test_fail_fast_ends_the_faults_of_a_long_run_and_leaves_every_node_running(end_after_s):
+    options = Options(seed=1, duration_s=600.0, faults=("kill", "pause", "power"))
+    cluster, events, seconds = run_faults(options, end_after_s=end_after_s)
+    assert seconds < end_after_s + 1 and cluster.up == set(cluster.nodes)
+    assert FAILED_FAST in [event.f for event in events] and "fail" not in [event.type for event in events]

@@ -49,6 +49,7 @@ class Buckets(Table):
     name = service = "blob"
     sequences = 20
     opening = ("create",)
+    routine = "put"
     normalisers = MappingProxyType(
         {
             **dict.fromkeys(("modified", "made", "made_ms")),  # They come from the client's clock.

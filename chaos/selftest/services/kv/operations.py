@@ -1,15 +1,19 @@
-"""The operations on keys."""
+"""The operations on keys, and the transactions across shards."""
 
 from __future__ import annotations
 
+import itertools
+from functools import partial
 from types import MappingProxyType
 from typing import Any
 
 from tenfold.chaos.selftest.history import Json
-from tenfold.chaos.selftest.sequences.dice import FLAG, Dice, Maybe, around, expand, payload
+from tenfold.chaos.selftest.sequences.dice import FLAG, Dice, Maybe, around, count_back, expand, payload, recent
 from tenfold.chaos.selftest.sequences.replies import Incomparable, to_json
-from tenfold.chaos.selftest.sequences.table import LONG_S, Role, Table, eventually, operation
+from tenfold.chaos.selftest.sequences.table import LONG_S, Role, Table, eventually, operation, reply_of
+from tenfold.chaos.selftest.services.queue.operations import QueueTable
 from tenfold.client.kv.results import Compare, CompareAndDelete, CompareAndSet, Condition, Delete, Get, Increment, Put
+from tenfold.client.queue import Message
 from tenfold.cluster.errors import Compacted
 
 KEYS = ("a", "b", "c/é", "m/1")
@@ -22,6 +26,16 @@ WRITES = ("put", "delete", "increment", "compare_and_set", "compare_and_delete")
 
 def _draw_entries(dice: Dice) -> Json:
     return [[dice.choice(WRITES), key, VALUE(dice)] for key in dice.sample(KEYS, dice.randint(1, 3))]
+
+
+SIDES = ("left", "right")
+CHANGES = ("put", "put", "put with TTL", "delete", "send", "send", "ack")
+
+
+def _draw_changes(dice: Dice) -> Json:
+    """Each side gets at least one, so that the transaction spans shards."""
+    sides = [*SIDES, *dice.choices(SIDES, k=dice.randint(0, 2))]
+    return [[dice.choice(CHANGES), side, dice.choice("ab"), VALUE(dice)] for side in sides]
 
 
 class Keys(Table):
@@ -168,4 +182,75 @@ class Keys(Table):
         return self._written(end), changes
 
 
-TABLES = (Keys,)
+class Transactions(QueueTable):
+    """Two *sides* in different shards, each with a few keys and a queue, which change by two-phase commit."""
+
+    name = "transactions"
+    service = "kv"
+    sequences = 5
+    opening = ()
+    emptying = "drain"
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        transactions = self.side.client.txn
+        tags = ("{" + f"{self.prefix}{number}" + "}" for number in itertools.count())
+        left = next(tags)
+        shard = transactions.shard_of(left.encode())
+        right = next(tag for tag in tags if transactions.shards == 1 or transactions.shard_of(tag.encode()) != shard)
+        self._tags = dict(zip(SIDES, (left, right), strict=True))
+        self._received: dict[str, list[Message]] = {side: [] for side in SIDES}
+
+    def _queue(self, side: str) -> str:
+        return self._tags[side] + "jobs"
+
+    async def _values(self, side: str) -> object:
+        return {item.key: item.value async for item in self.client.kv.scan(prefix=self._tags[side])}
+
+    async def contents(self) -> object:
+        return {
+            side: {"keys": await self._values(side), "queue": await self._describe(self._queue(side))} for side in SIDES
+        }
+
+    async def remove(self) -> object:
+        deletes = [["delete", side, key, ""] for side in SIDES for key in "ab"]
+        replies = [await self.commit(deletes), await self.drain()]
+        return replies + [await reply_of(self.client.queue.drop(self._queue(side))) for side in SIDES]
+
+    async def _commit(self, changes: Json, messages: dict[str, Message], token: str) -> None:
+        async with self.client.transaction(token=token) as transaction:
+            for kind, side, key, value in changes:
+                if kind == "send":
+                    await transaction.send(self._queue(side), expand(value))
+                elif kind == "delete":
+                    await transaction.delete(self._tags[side] + key)
+                elif kind != "ack":
+                    await transaction.put(self._tags[side] + key, expand(value), ttl=None if kind == "put" else LONG_S)
+            for message in messages.values():
+                await transaction.ack(message)
+
+    @operation(Role.FILLS, 10, changes=_draw_changes, position=recent, token=Maybe(Dice.serial))
+    async def commit(self, changes: Json, position: int = 0, token: int = 0) -> object:
+        """An outdated receipt makes one shard refuse, and the other must then discard its part."""
+        acknowledged = [side for kind, side, *_ in changes if kind == "ack" and self._received[side]]
+        messages = {side: count_back(self._received[side], position) for side in acknowledged}
+        call = partial(self._commit, changes, messages, f"{self.prefix}{token}" if token else "")
+        await (self.idempotent(call) if token else call())
+        return await self.contents()  # It also finishes what a queue has only prepared, before any later message.
+
+    @operation(Role.FILLS, 5, changes=_draw_changes, token=Dice.serial)
+    async def commit_once(self, changes: Json, token: int) -> object:
+        return await self.commit(changes, token=token)
+
+    @operation(Role.CHANGES, 4, side=SIDES)
+    async def receive(self, side: str) -> object:
+        messages = await self.client.queue.receive(self._queue(side), count=2, visibility=LONG_S)
+        self._received[side] += messages
+        return messages
+
+    @operation(Role.DRAINS)
+    async def drain(self) -> object:
+        return [await self._drain(self._queue(side)) for side in SIDES]
+
+
+TABLES = (Keys, Transactions)

@@ -87,6 +87,8 @@ class Queues(QueueTable):
     """A queue and its dead-letter queue, which may be in another shard. Every third sequence has FIFO queues."""
 
     name = "queue"
+    routine = "work"
+    emptying = "drain"
     excluded = MappingProxyType(
         {
             "consume": "It ends by a timer, and hides the errors of the `receive`, `extend` and `ack` that it calls.",
@@ -187,6 +189,18 @@ class Queues(QueueTable):
         await deliver_outbox(self.client, self.prefix + queue)
         return messages
 
+    @operation(Role.CHANGES, body=payload(100), group=GROUPS, count=(1, 1, 5))
+    async def work(self, body: str, group: str, count: int) -> object:
+        """Send jobs, and fail one twice, with no option that overrides a setting of the queue."""
+        replies = [await reply_of(self.send(body, group=group)) for _ in range(count)]
+        for _ in range(2):
+            delivered = len(self._received)
+            replies.append(await self.receive("jobs"))
+            if len(self._received) == delivered:
+                break
+            replies += [await self._describe(self.prefix + "jobs"), await self.release(0)]
+        return replies, await self._describe(self.prefix + "jobs")
+
     @operation(Role.DRAINS, queue=QUEUES)
     async def drain(self, queue: str) -> object:
         drained = await self._drain(self.prefix + queue)
@@ -244,6 +258,7 @@ class PartitionedQueues(QueueTable):
 
     name = "partitions"
     sequences = 3
+    routine = "send"
 
     async def _queue(self) -> str:
         """Return the queue's name, once the client knows its present number of partitions."""

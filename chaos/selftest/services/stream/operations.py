@@ -89,6 +89,16 @@ class TopicTable(Table):
 
         return await eventually(is_done)
 
+    async def _trim_all_but(self, keeping: int) -> object:
+        """Delete all but the newest records of each partition, as Kafka's DeleteRecords does."""
+        replies = []
+        for state in await self.client.stream.describe(self.topic):
+            result = await self._run_in_partition(
+                state.partition, kind=StreamOp.TRIM, offset=max(0, state.end - keeping)
+            )
+            replies.append({"start": result.offset, "deleted": await self._await_deletion(state.partition)})
+        return replies
+
     async def contents(self) -> dict[str, object]:
         stream = self.client.stream
         topics = await stream.list(self.prefix)
@@ -109,6 +119,8 @@ class Topics(TopicTable):
 
     name = "stream"
     sequences = 20
+    routine = "produce_many"
+    emptying = "trim"
     excluded = MappingProxyType(
         {
             "follow": "It calls `read` until a timer ends.",
@@ -192,14 +204,7 @@ class Topics(TopicTable):
 
     @operation(Role.DRAINS, 4, keeping=(0, 0, 0, 1, 3))
     async def trim(self, keeping: int) -> object:
-        """Delete all but the newest records of each partition, as Kafka's DeleteRecords does."""
-        replies = []
-        for state in await self.client.stream.describe(self.topic):
-            result = await self._run_in_partition(
-                state.partition, kind=StreamOp.TRIM, offset=max(0, state.end - keeping)
-            )
-            replies.append({"start": result.offset, "deleted": await self._await_deletion(state.partition)})
-        return replies
+        return await self._trim_all_but(keeping)
 
     @operation(Role.READS, partition=PARTITIONS, offset=COUNT, wait=Maybe([0.01]))
     async def read(self, partition: int, offset: int, **options: Any) -> object:
@@ -290,6 +295,7 @@ class Producers(TopicTable):
 
     name = "producers"
     sequences = 8
+    emptying = "trim_all"
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
@@ -369,6 +375,10 @@ class Producers(TopicTable):
     async def trim(self, partition: int, offset: int) -> object:
         result = await self._run_in_partition(partition, kind=StreamOp.TRIM, offset=offset)
         return result, await self._await_deletion(partition)
+
+    @operation(Role.DRAINS, 2)
+    async def trim_all(self) -> object:
+        return await self._trim_all_but(0)
 
 
 TABLES = (Topics, CompactedTopics, Producers)

@@ -161,6 +161,7 @@ class DeliveryWorkload(BaseWorkload):
         self._slots = context.slots
         self._seed = context.seed
         self._is_catching_up = False  # Producers then pause, and consumers acknowledge everything at once.
+        self._drains_in_large_batches = context.processes is not None and context.processes.intensity < 1
         self._options = options
         self._channels = [create_channel(slot.client) for slot in context.slots]
         self._lanes = one_lane_per_shard(context, options)
@@ -200,6 +201,7 @@ class DeliveryWorkload(BaseWorkload):
 
     async def read_back(self) -> None:
         """Consume what is left in every lane."""
+        self._is_catching_up = self._drains_in_large_batches
         await asyncio.gather(*(self._slots[0].start(self._drain(lane), "drain") for lane in self._lanes))
 
     def _new_client(self, lane: Lane, channel: Channel, name: int | str) -> LaneClient:

@@ -11,4 +11,4 @@ async def _wait_until_intact(context: WorkloadContext) -> None:
     await ChunkInspector(context.processes.cluster, context.slots[0].client, context.recorder).wait_until_intact()
 
 
-INTACT_FILES = FinalCheck("the repair of blob files", _wait_until_intact)
+INTACT_FILES = FinalCheck("the repair of blob files", _wait_until_intact, runs_after_tour=True)

@@ -97,7 +97,9 @@ class FinalCheck(NamedTuple):
     timeout_s: float | None = None
     """None if `run` has a deadline of its own."""
     runs_alone: bool = False
-    """Whether the workloads are closed first, because it would disturb them."""
+    """Whether the workloads are closed first, because it would disturb them. A quick run has no time for that."""
+    runs_after_tour: bool = False
+    """Whether it also runs before the faults in rounds, because their restarts would repair what it looks for."""
 
 
 class WorkloadSpec(NamedTuple):

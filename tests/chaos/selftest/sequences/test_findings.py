@@ -15,7 +15,7 @@ from tenfold.chaos.selftest.sequences.replies import (
     refusal_or_raise,
     to_json,
 )
-from tenfold.chaos.selftest.sequences.steps import CONTENTS, RETRY, Comparison, Program, Step
+from tenfold.chaos.selftest.sequences.steps import CONTENTS, RETRY, TOO_OLD, Comparison, Program, Step
 from tenfold.chaos.selftest.sequences.story import FailedSequence, NodeFault, RecordedStep
 from tenfold.chaos.selftest.service import transparency_of
 from tenfold.chaos.selftest.verdict import check_history, requirable_names, unmet_requirements
@@ -132,3 +132,11 @@ def test_a_refusal_is_a_reply_and_an_outage_is_not():
     assert refusal_or_raise(TenfoldError(Code.CONDITION_FAILED, "NoSuchKey: 17")) == "error CONDITION_FAILED NoSuchKey"
     with pytest.raises(TenfoldError):
         refusal_or_raise(TenfoldError(Code.NOT_LEADER))
+
+
+def test_a_sequence_that_was_dropped_for_its_age_is_reported():
+    history = history_of(step("put", 0), step(CONTENTS, 1), step("get", 1, type="info", note=TOO_OLD))
+    check = check_history(history, Path("history"))
+    (row,) = (row for row in check.guarantees if row.name == "kv-fault-transparent")
+    assert "1 sequence grew too old" in row.evidence
+    assert any("1 sequence grew too old" in reason for reason in check.low_confidence_reasons)

@@ -7,8 +7,9 @@ import pytest
 from tenfold.chaos.selftest.sequences import generator, turns
 from tenfold.chaos.selftest.sequences.dice import Conditions, Dice
 from tenfold.chaos.selftest.sequences.orders import AGAIN, FAULT, OrderCounts, orders_of_repetition
-from tenfold.chaos.selftest.sequences.steps import RETRY
+from tenfold.chaos.selftest.sequences.steps import RETRY, Loss
 from tenfold.chaos.selftest.sequences.turns import Turns
+from tenfold.chaos.selftest.services.blob.operations import Buckets
 from tenfold.chaos.selftest.services.queue.operations import Queues
 
 
@@ -56,3 +57,25 @@ async def test_a_step_that_hangs_passes_its_turn_on_once(monkeypatch):
         pass
     async with one_turn.take():
         assert one_turn._free.locked()
+
+
+def test_the_routine_step_follows_a_fault_and_its_retry_without_optional_arguments(monkeypatch):
+    monkeypatch.setattr(generator, "RESTING_SHARE", 0)
+    monkeypatch.setattr(generator, "ROUTINE_SHARE", 1)
+    for seed in range(5):
+        steps = generator.StepGenerator(Buckets, Dice(str(seed), Conditions()), OrderCounts(), lambda: True)
+        list(steps.draw_round())
+        steps.note_fault()
+        retry, routine, *_ = steps.draw_round()
+        assert (retry.operation, routine.operation) == (RETRY, "put")
+        assert routine.arguments.keys() == {"bucket", "key", "data"}
+
+
+def test_before_a_fault_one_sequence_is_emptied_one_loses_a_reply_and_one_rests():
+    counts = OrderCounts()
+    generators = [new_generator(seed, counts, can_retry=True) for seed in range(3)]
+    assert generators[0].draw_before_fault() is None, "it has no objects yet"
+    for steps in generators:
+        list(steps.draw_round())
+    emptying, losing, resting = (steps.draw_before_fault() for steps in generators)
+    assert (emptying.operation, losing.loss, resting) == ("drain", Loss.IN_FAULT, None)

@@ -103,19 +103,19 @@ def test_a_write_that_failed_under_faults_must_work_after_healing(monkeypatch, e
 
 
 @pytest.fixture
-def sprints(monkeypatch):
+def budget(monkeypatch):
     plan = simulation.Plan
-    monkeypatch.setattr(simulation, "Plan", lambda *fields: plan(*fields, lanes_min=8, turns=4, steps=300))
+    monkeypatch.setattr(simulation, "Plan", lambda *fields: plan(*fields, lanes_min=8, turns=4, steps=60))
 
 
-def test_sprints_reach_the_planned_steps(sprints):
-    result = run_seed(with_failovers("kv", duration_s=3))
+def test_each_fault_brings_a_new_budget_of_steps(budget):
+    result = run_seed(with_failovers("kv"))
     (row,) = (row for row in result.guarantees if row.name == "kv-fault-transparent")
-    assert result.verdict == "ok" and int(row.evidence.split()[0]) >= 300
+    assert result.verdict == "ok" and int(row.evidence.split()[0]) >= 2 * 60 + 8 * 3  # and an ending for each lane
 
 
 @pytest.mark.extended
-def test_a_retry_follows_a_failover_and_the_removal_of_its_data(sprints, monkeypatch):
+def test_a_retry_follows_a_failover_and_the_removal_of_its_data(budget, monkeypatch):
     def find_only_stored(self, *arguments):
         """A leader forgets the ids of the messages that it has inherited, once they are deleted."""
         original = find_original(self, *arguments)

@@ -21,7 +21,7 @@ import structlog
 from tenfold.chaos.nemesis.faults.clients import ClientFault, Holder
 from tenfold.chaos.nemesis.faults.holders import TIMED_HOLDER_FAULTS
 from tenfold.chaos.nemesis.schedules.clients import ClientSchedule
-from tenfold.chaos.selftest.checkers.leaders import LeaderWatch, record_loop_lag
+from tenfold.chaos.selftest.checkers.leaders import POLL_S, LeaderWatch, record_loop_lag
 from tenfold.chaos.selftest.services.lock.clients.observer import Observer
 from tenfold.chaos.selftest.services.lock.clients.pacing import keep_fitting_to_host
 from tenfold.chaos.selftest.services.lock.clients.timeline import Assignment, TimedHolder, assign_locks, keep_locks
@@ -35,6 +35,11 @@ from tenfold.chaos.selftest.workloads.generic.workers import HEAL, Worker, Worke
 from tenfold.cluster.local.node_client import NodeClient
 
 HOLDER_COUNT = 4
+LIGHT_INTENSITY_MAX = 0.2
+"""Up to this intensity the workload is *light*, because other checks need the host. It then uses the next three."""
+LIGHT_HOLDER_COUNT = 2
+LIGHT_TURNS_PER_S = 2.0
+LIGHT_LEADER_POLL_S = 0.3
 KILLS = ClientSchedule([ClientFault.KILL], interval_s=(1.4, 2.2))
 INTERRUPTIONS = ClientSchedule([ClientFault.PAUSE, ClientFault.PARTITION], interval_s=(1.5, 4.0), duration_s=(1.0, 4.0))
 STDIN_BYTES = 65_536
@@ -64,7 +69,9 @@ class HolderProcesses(Observer, WorkerPool):
 
     def __init__(self, context: WorkloadContext) -> None:
         assert context.processes is not None
-        turns_per_s = context.processes.intensity * Options().turns_per_s
+        is_light = context.processes.intensity <= LIGHT_INTENSITY_MAX
+        self._holder_count = LIGHT_HOLDER_COUNT if is_light else HOLDER_COUNT
+        turns_per_s = LIGHT_TURNS_PER_S if is_light else context.processes.intensity * Options().turns_per_s
         ttl_ms = context.processes.lock_ttl_ms
         ttl_range_ms = (ttl_ms, ttl_ms) if ttl_ms else Options().ttl_ms
         options = Options(fencing=context.processes.fencing, turns_per_s=turns_per_s, ttl_ms=ttl_range_ms)
@@ -76,13 +83,14 @@ class HolderProcesses(Observer, WorkerPool):
                 self.include_locks(assignment.resources, assignment.ttl_ms + assignment.delay_ms)
                 self._timed_holders[position] = TimedHolder(entry, position, assignment, self, self, self._start_holder)
         nodes = NodeClient(dial_with(context.processes.token))
-        self._leader_watch = LeaderWatch(context.recorder, self._process_context.addresses, nodes)
+        poll_s = LIGHT_LEADER_POLL_S if is_light else POLL_S
+        self._leader_watch = LeaderWatch(context.recorder, self._process_context.addresses, nodes, poll_s)
 
     async def open(self) -> None:
         """Start recording, start the holders, and wait until each has reached a node."""
         await super().open()
         self._background_tasks.append(asyncio.create_task(self._leader_watch.run(), name="who leads"))
-        for _ in range(HOLDER_COUNT):
+        for _ in range(self._holder_count):
             self.workers.append(await self.start_replacement())
         for holder in self.workers:
             await holder.wait_until_ready()
