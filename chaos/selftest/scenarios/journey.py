@@ -77,6 +77,8 @@ class Journey:
         self.rng = Random(f"{self.stage.seed}/{prefix}")
         self.link = Link(self.now_ns)
         Tap(self.client, self._delay_failed_polls, self.link)
+        self.uses_own_client = True
+        """False if it uses only the steady client, so that its disconnections explain no violation."""
         self.prepared = asyncio.Event()
         self.is_over = False
         """Whether the cluster has healed and the disconnections have ended."""
@@ -96,7 +98,8 @@ class Journey:
         return Tally(dict(self.checked), self.failed_calls)
 
     def circumstances(self, violation: Violated) -> dict[str, Json]:
-        return {"occurred_ns": violation.since_ns, "result": self.link.cuts_since(violation.since_ns)}
+        cuts_ns = self.link.cuts_since(violation.since_ns) if self.uses_own_client else []
+        return {"occurred_ns": violation.since_ns, "result": cuts_ns}
 
     async def close(self) -> None:
         self.prepared.set()  # One that has failed to prepare must not hold up the first fault.

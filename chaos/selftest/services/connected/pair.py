@@ -58,6 +58,7 @@ class Pair:
 
     def __init__(self, journey: Journey) -> None:
         self.journey = journey
+        journey.uses_own_client = False
         self.client = journey.steady
         self.rng = journey.rng
         self.name = f"{journey.prefix}-{journey.stage.seed}"

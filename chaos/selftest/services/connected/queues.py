@@ -19,6 +19,7 @@ class TransactionToThreeServices(Deliveries):
 
     def __init__(self, journey: Journey) -> None:
         super().__init__(journey, "message of a transaction")
+        journey.uses_own_client = True
         self._receipts_of_queue = self.expect(Call(self.client.queue.receive, self.name))
         self._reader = QueueReader(self.client, self.name, self._on_message)
         self._messages: set[bytes] = set()
@@ -71,6 +72,7 @@ class SendsToFifoQueue(Deliveries):
 
     def __init__(self, journey: Journey) -> None:
         super().__init__(journey, "message")
+        journey.uses_own_client = True
         self._reader = self.expect_in_queue(self.name, is_ordered=True)
 
     async def create(self) -> None:
