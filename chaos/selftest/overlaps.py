@@ -16,6 +16,8 @@ from tenfold.chaos.selftest.service import CORE_SERVICES, load_service, service_
 
 OF_WHOLE_SERVICE = frozenset({"fault-transparent", "long-calls"})
 """These compare the results of any calls, so they overlap with every promise that a client can observe."""
+WITHDRAWN = "its own checks passed, but"
+"""The evidence of a withdrawn row begins with this."""
 
 
 def withdraw_overlapping(rows: Sequence[Assessment]) -> list[Assessment]:
@@ -26,7 +28,7 @@ def withdraw_overlapping(rows: Sequence[Assessment]) -> list[Assessment]:
         other = next((name for name in violated if _overlap(name, row.name)), None)
         if other is None or row.result is not GuaranteeResult.HELD:
             return row
-        evidence = f"its own checks passed, but the violation of {other} may break it too"
+        evidence = f"{WITHDRAWN} the violation of {other} may break it too"
         return msgspec.structs.replace(row, result=GuaranteeResult.UNDECIDED, evidence=evidence)
 
     return list(map(reassess, rows))

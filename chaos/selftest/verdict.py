@@ -26,6 +26,7 @@ from tenfold.chaos.selftest.checkers.availability import AVAILABLE
 from tenfold.chaos.selftest.checkers.cluster import CLUSTER_GUARANTEES, RECOVERS, add_cluster_findings
 from tenfold.chaos.selftest.checkers.confidence import NO_FAULT
 from tenfold.chaos.selftest.checkers.coverage import faults_not_run, recovery_problems, unexplained_errors
+from tenfold.chaos.selftest.checkers.disturbances import Disturbances
 from tenfold.chaos.selftest.checkers.excuses import blame_machine
 from tenfold.chaos.selftest.checkers.fault_periods import find_reported_faults
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee, GuaranteeResult
@@ -107,7 +108,11 @@ def check_history(history: History, path: Path) -> CheckResult:
     with counting_from(zero_s):
         check = _blame_workloads(_check_whole_run(history, path))
     return replace(
-        check, zero_s=zero_s, faults=find_reported_faults(history), guarantees=withdraw_overlapping(check.guarantees)
+        check,
+        zero_s=zero_s,
+        faults=find_reported_faults(history),
+        disturbances=Disturbances(history),
+        guarantees=withdraw_overlapping(check.guarantees),
     )
 
 
@@ -229,14 +234,12 @@ def _group_of(guarantee: str) -> str:
 
 def claiming_only_exercised(check: CheckResult) -> CheckResult:
     """Replace the promise of a workload, which is the headline of a run, unless all its guarantees were exercised."""
-    rows = [row for row in check.guarantees if _group_of(row.name) == ALL_GUARANTEES]
-    total = len(rows)
-    missed = sum(row.result is GuaranteeResult.NOT_EXERCISED for row in rows)
-    if not missed:
+    rows = [row for row in check.guarantees if _group_of(row.name) != OF_CLUSTER]  # as in the table of services
+    missed = [row.name for row in rows if row.result is GuaranteeResult.NOT_EXERCISED]
+    if ALL_GUARANTEES not in map(_group_of, missed):
         return check
-    return replace(
-        check, promise=f"no violation was found, with {total - missed} of {total} workload guarantees exercised"
-    )
+    exercised = f"{len(rows) - len(missed)} of {len(rows)} workload guarantees exercised"
+    return replace(check, promise=f"no violation was found, with {exercised}")
 
 
 def _rolling_restart_problems(history: History, result: Result) -> _Problems:

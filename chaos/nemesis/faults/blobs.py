@@ -43,7 +43,6 @@ class ChunkDamage(FaultRounds):
         Step("blob-file-repair", "The cluster repaired the damaged object files."),
     )
     evidence = "blob-file-corruption"
-    first_sign = "blob-file-repair"
     repeats_idle = True
     is_slow_under_load = True
 

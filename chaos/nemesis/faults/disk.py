@@ -109,7 +109,8 @@ class DiskLosses(FaultRounds):
             Effect.KILLS | Effect.DAMAGES_FILES,
         ),
     )
-    evidence = first_sign = "refill"
+    evidence = "refill"
+    kill_note = WIPED_NOTE
     repeats_idle = True
 
     async def run(self, duration_s: float, rounds: int = 0) -> None:
@@ -143,7 +144,7 @@ class Wipe(Kill):
 class Corruptions(FaultRounds):
     """Kills a node and damages a file of its log or state. In every other round, another node is behind."""
 
-    evidence = first_sign = "corrupt"
+    evidence = "corrupt"
     repeats_idle = True
     _has_laggard = True
 

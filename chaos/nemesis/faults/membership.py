@@ -38,7 +38,6 @@ class MembershipChanges(FaultRounds):
         Step("remove", "The node was removed from the cluster.", Effect.STOPS_CLEANLY, summary_noun="node removal"),
     )
     evidence = "drain"
-    first_sign = "rebalance"
 
     async def run_round(self) -> None:
         cluster = self._cluster
@@ -96,7 +95,7 @@ class ReplicationChanges(FaultRounds):
             summary_noun="replication change",
         ),
     )
-    evidence = first_sign = "replicas"
+    evidence = "replicas"
 
     async def run_round(self) -> None:
         original = (await self._cluster.shard_map()).replication_factor

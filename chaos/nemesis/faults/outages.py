@@ -134,7 +134,7 @@ class ZoneOutages(FaultRounds):
     """Kills all nodes of each of the `--zones` in turn, for 10 s. Every shard must have a leader without them."""
 
     steps = (Step("outage", "All nodes of the zone were down."),)
-    evidence = first_sign = "outage"
+    evidence = "outage"
 
     async def run_round(self) -> None:
         cluster = self._cluster

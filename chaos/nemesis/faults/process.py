@@ -89,7 +89,7 @@ class RollingRestarts(FaultRounds):
     steps = (
         Step("roll", "The node handed over its shards, stopped and started again.", Effect.STOPS_CLEANLY, "restart"),
     )
-    evidence = first_sign = "roll"
+    evidence = "roll"
 
     async def run_round(self) -> None:
         for node in self._cluster.nodes:

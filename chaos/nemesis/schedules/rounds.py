@@ -42,8 +42,8 @@ class FaultRounds:
     """The steps that only these rounds record."""
     evidence: str
     """The step whose success shows that the fault has run."""
-    first_sign = ""
-    """The step whose start shows that the fault has hit the cluster, even if the round never ends."""
+    kill_note = ""
+    """The note of the kill with which a round begins, if the reports count that kill as this fault."""
     weight = 1.0
     """Its share of a run's duration, relative to that of all scheduled faults together."""
     repeats_idle = False
@@ -56,6 +56,12 @@ class FaultRounds:
     """Aims its faults, if the cluster allows that."""
     must_end: Callable[[], bool] = staticmethod(lambda: False)
     """Returns whether no further round may start."""
+
+    @classmethod
+    def has_begun_with(cls, step: str, note: str | None, joint_fault: str | None) -> bool:
+        """Return whether a recorded step shows that the fault has hit the cluster, even if its round never ends."""
+        is_own_step = step == cls.evidence or any(step == own.name for own in cls.steps)
+        return is_own_step or joint_fault == cls.evidence or (bool(note) and note == cls.kill_note)
 
     def __init__(
         self,

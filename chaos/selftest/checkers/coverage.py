@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from itertools import takewhile
 
 from tenfold.chaos.nemesis.catalog import FAULTS
@@ -24,7 +24,7 @@ from tenfold.chaos.selftest.checkers.excuses import SECOND_NS, Excuses
 from tenfold.chaos.selftest.checkers.leaders import was_starved
 from tenfold.chaos.selftest.checkers.result import SERVICE_ERRORS
 from tenfold.chaos.selftest.checkers.steady_shards import SteadyShards
-from tenfold.chaos.selftest.history import FAILED_FAST, INTERRUPTED, NEVER_NS, History, Operation
+from tenfold.chaos.selftest.history import FAILED_FAST, INTERRUPTED, NEVER_NS, Event, History, Operation
 from tenfold.cluster.errors import Code
 from tenfold.cluster.renamed import standard_fault_name
 from tenfold.cluster.types import META_SHARD
@@ -48,7 +48,6 @@ def faults_not_run(history: History) -> dict[str, str]:
     if any(event.f == FAILED_FAST for event in history.faults):  # The user has asked to leave the others out.
         return {}
     events = [event for event in history.faults if event.entry is None]  # A timeline is checked by itself.
-    started = {standard_fault_name(event.f) for event in events}
     injected = {standard_fault_name(event.f) for event in events if event.type == "ok"}
     if options.get("lying_clocks"):  # the nodes started with skewed clocks
         injected.update(Clock.evidence())
@@ -58,12 +57,19 @@ def faults_not_run(history: History) -> dict[str, str]:
     for kind in options.get("faults", ()):
         fault = FAULTS.get(standard_fault_name(kind), Fault)  # A later version may have written the history.
         has_run = not injected.isdisjoint(fault.evidence() or [kind])
-        was_cut_short = ended_early and fault.rounds is not None and fault.rounds.first_sign in started
+        was_cut_short = ended_early and _has_begun_round(fault, events)
         is_exempt = fault is Clock and kind in skipped and options.get("loads") == ["lock"]
         if not (has_run or was_cut_short or is_exempt):
             advice = "the run ended before a round was complete" if fault.rounds else fault.advice
             not_run[kind] = skipped.get(kind) or ("the run ended before its turn" if ended_early else advice)
     return not_run
+
+
+def _has_begun_round(fault: type[Fault], events: Iterable[Event]) -> bool:
+    rounds = fault.rounds
+    return rounds is not None and any(
+        rounds.has_begun_with(standard_fault_name(event.f), event.note, event.joint_fault) for event in events
+    )
 
 
 def recovery_problems(history: History) -> list[str]:

@@ -23,6 +23,7 @@ from tenfold.chaos.base.report.page import Page
 from tenfold.chaos.base.situations import Situation
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.checkers.confidence import low_confidence_reasons
+from tenfold.chaos.selftest.checkers.disturbances import Disturbances
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
 from tenfold.chaos.selftest.checkers.injected_faults import injected_faults
@@ -75,6 +76,10 @@ class Witness(NamedTuple):
     """The rule that was broken, if a guarantee consists of several."""
     subject: str = ""
     """The object that it concerns, such as a lock, if a report needs to know that."""
+    shards: frozenset[int] = frozenset()
+    """The shards that it concerns. By default, those of the operations, or any if one of them has none."""
+    needs_no_fault: bool = False
+    """Whether a node without any fault has shown it too."""
 
     def with_prefix(self, prefix: str) -> Witness:
         return self._replace(text=f"{prefix}: {self.text}")
@@ -157,6 +162,8 @@ class CheckResult:
     blamed_services: Mapping[str, str] = field(default_factory=dict)
     """The core services in which a guarantee of the cluster was broken, each with the name of that guarantee."""
     faults: Sequence[FaultPeriod] = ()
+    disturbances: Disturbances | None = None
+    """Says which of the faults and which changes of leader concern a violation."""
     groups: Mapping[str, CheckResult] = field(default_factory=dict)
     """In a run in groups, the result of each by its folder."""
 

@@ -10,7 +10,7 @@ import re
 import shlex
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
-from itertools import islice
+from operator import attrgetter
 from pathlib import Path
 
 import msgspec
@@ -33,7 +33,7 @@ from tenfold.chaos.base.report.markup import (
 from tenfold.chaos.base.report.page import Heading, LineChart, Page, Span
 from tenfold.chaos.base.statistics import percentile
 from tenfold.chaos.base.verdicts import Verdict
-from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_reported_faults
+from tenfold.chaos.selftest.checkers.fault_periods import find_reported_faults
 from tenfold.chaos.selftest.checkers.outages import (
     LONG_OUTAGE_MS,
     FaultOutage,
@@ -44,15 +44,16 @@ from tenfold.chaos.selftest.checkers.outages import (
 from tenfold.chaos.selftest.checkers.result import CheckResult, Result, Witness, counts_as_failed
 from tenfold.chaos.selftest.checkers.situations import situation_events
 from tenfold.chaos.selftest.history import Event, Header, History, Operation
+from tenfold.chaos.selftest.report.cases import by_turns, find_case
 from tenfold.chaos.selftest.report.guarantee_table import guarantees_section
 from tenfold.chaos.selftest.report.lock_waits import lock_waits_section
 from tenfold.chaos.selftest.report.lost_writes import lost_writes_section
 from tenfold.chaos.selftest.report.node_faults import faults_section, of_nodes
 from tenfold.chaos.selftest.report.operation_series import throughput_and_latency
 from tenfold.chaos.selftest.report.recoveries import recoveries_section
-from tenfold.chaos.selftest.report.services import SERVICE_COLUMNS, describe_lock_expiry, service_rows
+from tenfold.chaos.selftest.report.services import SERVICE_COLUMNS, describe_lock_expiry, service_of, service_rows
 from tenfold.chaos.selftest.report.timeline_table import timeline_section
-from tenfold.chaos.selftest.report.violations import explain_violations, faults_concerning
+from tenfold.chaos.selftest.report.violations import explain_violations
 from tenfold.chaos.selftest.report.witnesses import draw_witness
 from tenfold.chaos.selftest.verdict import workload_names
 from tenfold.chaos.selftest.workloads.registry import shown_workload_name
@@ -61,10 +62,12 @@ from tenfold.cluster.topology import Topology
 
 # These limits keep the page small, however long the run was and however many violations it had.
 WITNESSES_MAX = 3
+"""More are drawn if it takes more to give each service one."""
 WITNESSES_SEARCHED_MAX = 2000
 """Only this many witnesses are examined in the search for ones of different kinds."""
 FINDINGS_MAX = 100
 NOTES_MAX = 5
+EXPLANATIONS_MAX = 10
 ERRORS_MAX = 4
 ERROR_CHARACTERS_MAX = 60
 FAULT_ROWS_MAX = 500
@@ -92,7 +95,7 @@ def write_experiment_report(path: Path, history: History, check: CheckResult, ti
         guarantees_section(check.guarantees),
         timeline_section(history, check.timeline),
         lost_writes_section(page, check.lost_writes, node_faults),
-        _violations_section(page, check, witnesses, faults, situation_events(history)),
+        _violations_section(page, check, witnesses, situation_events(history)),
         recoveries if may_blame_recovery else None,
         *check.page_sections(page),
         section(
@@ -122,7 +125,7 @@ def summary_section(check: CheckResult) -> Html:
     expiry = describe_lock_expiry(check)
     violations = [
         element("li", explanation.sentence, element("p.muted", explanation.faults))
-        for explanation in explain_violations(check)[:NOTES_MAX]
+        for explanation in explain_violations(check)[:EXPLANATIONS_MAX]
     ]
     return section(
         "Summary",
@@ -219,7 +222,6 @@ def _violations_section(
     page: Page,
     check: CheckResult,
     witnesses: Sequence[Witness],
-    faults: Sequence[FaultPeriod],
     recoveries: Sequence[Event],
 ) -> Html | None:
     """Return a chart for each witness and the list of all violations, or None if there is no violation."""
@@ -233,7 +235,7 @@ def _violations_section(
     return section(
         "The proof",
         introduction if witnesses else "",
-        [draw_witness(page, witness, faults_concerning(witness, faults), recoveries) for witness in witnesses],
+        [draw_witness(page, witness, find_case(witness, check).faults, recoveries) for witness in witnesses],
         details(
             format_count(len(check.violations), "violation") + " in all",
             element("ul", findings),
@@ -244,15 +246,17 @@ def _violations_section(
 
 
 def _one_of_each_kind(witnesses: Iterable[Witness]) -> list[Witness]:
-    """Return up to `WITNESSES_MAX` witnesses that have operations, each the first of its kind.
+    """Return a few witnesses that have operations, each the first of its kind, and at least one of each service.
 
     Two witnesses are of the same kind if their texts differ only in words that contain a digit.
     """
-    by_wording: dict[str, Witness] = {}
-    for witness in islice(witnesses, WITNESSES_SEARCHED_MAX):
-        if witness.operations:
-            by_wording.setdefault(_without_numbered_words(witness.headline or witness.text), witness)
-        if len(by_wording) == WITNESSES_MAX:
+    by_wording: dict[tuple[str, str], Witness] = {}
+    drawable = by_turns((witness for witness in witnesses if witness.operations), attrgetter("guarantee"))
+    count = max(WITNESSES_MAX, len({service_of(witness.guarantee) for witness in drawable}))
+    for witness in drawable[:WITNESSES_SEARCHED_MAX]:
+        wording = _without_numbered_words(witness.headline or witness.text)
+        by_wording.setdefault((service_of(witness.guarantee), wording), witness)
+        if len(by_wording) == count:
             break
     return list(by_wording.values())
 

@@ -8,6 +8,7 @@ from itertools import chain, islice
 from tenfold.chaos.base.report.markup import Content, Html, badge, details, element, section, shorten, table
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, GuaranteeResult
 from tenfold.chaos.selftest.checkers.result import one_line
+from tenfold.chaos.selftest.overlaps import WITHDRAWN
 from tenfold.chaos.selftest.report.services import count_results, group_by_service
 
 COLUMNS = ("guarantee", "result", "evidence")
@@ -29,13 +30,20 @@ def guarantee_lines(assessments: Sequence[Assessment]) -> list[str]:
     return align_columns([COLUMNS, *guarantee_rows(assessments)])
 
 
-def guarantee_lines_by_service(assessments: Sequence[Assessment]) -> list[str]:
-    """Return the table for a terminal, with each service's rows indented below its name."""
+def guarantee_lines_by_service(assessments: Sequence[Assessment], *, verbose: bool = False) -> list[str]:
+    """Return the table for a terminal, with each service's rows indented below its name.
+
+    Unless `verbose`, the rows that are undecided only because of a violation share a line, so that they do not bury it.
+    """
     groups = group_by_service(assessments)
-    aligned = iter(align_columns([COLUMNS, *chain.from_iterable(map(guarantee_rows, groups.values()))]))
+    folded = set() if verbose else {row.name for row in assessments if row.evidence.startswith(WITHDRAWN)}
+    cells = {name: guarantee_rows([row for row in rows if row.name not in folded]) for name, rows in groups.items()}
+    aligned = iter(align_columns([COLUMNS, *chain.from_iterable(cells.values())]))
     lines = [f"  {next(aligned)}"]
     for service, rows in groups.items():
-        lines += [f"{_title(service, rows)}:", *(f"  {line}" for line in islice(aligned, len(rows)))]
+        lines += [f"{_title(service, rows)}:", *(f"  {line}" for line in islice(aligned, len(cells[service])))]
+        if names := [row.name for row in rows if row.name in folded]:
+            lines.append(f"  undecided, because a violation may break them too: {', '.join(names)}")
     return lines
 
 

@@ -47,30 +47,37 @@ def name_fault(fault: FaultPeriod) -> str:
 
 def describe_moment(faults: Sequence[FaultPeriod], time_ns: int) -> str:
     """Return a time, and the latest fault from which the cluster had not recovered by then, if there is one."""
-    active = _between(faults, time_ns, time_ns)
+    active = faults_between(faults, time_ns, time_ns)
     if not active:
         return f"at {_time(time_ns)}"
     relation = "during" if time_ns <= active[-1].end_ns else "in the recovery from"
     return f"at {_time(time_ns)}, {relation} the {name_fault(active[-1])}"
 
 
-def describe_preceding_faults(faults: Sequence[FaultPeriod], since_ns: int | None, seen_ns: int | None) -> str:
-    """Return a sentence on the faults between the start of a violation's evidence and its observation."""
+def describe_preceding_faults(
+    faults: Sequence[FaultPeriod], since_ns: int | None, seen_ns: int | None, place: str = "", others: int = 0
+) -> str:
+    """Return sentences on the faults between the start of a violation's evidence and its observation.
+
+    With a `place`, such as `shard 2`, the `faults` are those that touched it, and `others` counts those that did not.
+    """
     if seen_ns is None:
         return f"The faults of the run were {_list(faults)}." if faults else "No fault of a node was recorded."
-    seen = f"Seen at {_time(seen_ns)}"
+    seen = f"Seen at {_time(seen_ns)}" + (f" in {place}" if place else "")
+    there = " there" if place else ""
     earlier = [fault for fault in faults if fault.start_ns <= seen_ns]
-    if not earlier:
-        return f"{seen}, before any fault of a node."
-    if since_ns is None:
-        return f"{seen}. The last fault before that was {_list(earlier[-1:])}."
-    between = _between(faults, since_ns, seen_ns)
-    if not between:
-        return f"{seen}, with no node fault since {_time(since_ns)}. The last one before was {_list(earlier[-1:])}."
-    if len(between) == 1:
-        start = _time(min(since_ns, between[0].start_ns))
-        return f"{seen}, after {_list(between)}, the only node fault since {start}."
-    return f"{seen}, after {len(between)} faults: {_list(between)}."
+    if earlier and since_ns is None:
+        return f"{seen}. The last fault{there} before that was {_list(earlier[-1:])}."
+    between = faults_between(faults, since_ns or 0, seen_ns)
+    if len(between) > 1:
+        return f"{seen}, after {len(between)} faults{there}: {_list(between)}."
+    if between:
+        start = _time(min(since_ns or 0, between[0].start_ns))
+        return f"{seen}, after {_list(between)}, the only fault{there} since {start}."
+    period = f"since {_time(since_ns)}" if earlier and since_ns is not None else "until then"
+    if others:
+        return f"{seen}, which no fault had touched {period}; {others} had hit only other shards."
+    return f"{seen}. No fault of a node was involved: there had been none{there} {period}."
 
 
 def describe_surrounding_faults(faults: Sequence[FaultPeriod], time_ns: int) -> str:
@@ -107,7 +114,8 @@ def _noun(fault: FaultPeriod) -> str:
     return fault.step.noun or fault.label.removesuffix(f" {fault.target}")
 
 
-def _between(faults: Sequence[FaultPeriod], start_ns: int, end_ns: int) -> list[FaultPeriod]:
+def faults_between(faults: Sequence[FaultPeriod], start_ns: int, end_ns: int) -> list[FaultPeriod]:
+    """Return the faults that were active, or whose nodes were still catching up, at some time in the interval."""
     return [fault for fault in faults if fault.start_ns <= end_ns and max(fault.end_ns, fault.recovered_ns) >= start_ns]
 
 

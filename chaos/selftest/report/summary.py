@@ -8,6 +8,7 @@ and reasons to have low confidence in the verdict.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from operator import itemgetter
 from pathlib import Path
 
 import msgspec
@@ -28,6 +29,7 @@ from tenfold.chaos.selftest.checkers.result import (
     one_line,
 )
 from tenfold.chaos.selftest.history import Event, History
+from tenfold.chaos.selftest.report.cases import by_turns
 from tenfold.chaos.selftest.report.guarantee_table import (
     COLUMNS,
     align_columns,
@@ -43,7 +45,12 @@ from tenfold.chaos.selftest.report.services import (
     service_rows,
 )
 from tenfold.chaos.selftest.report.timeline_table import timeline_lines, timeline_markdown
-from tenfold.chaos.selftest.report.violations import explain_violations, explanation_lines, number_steps
+from tenfold.chaos.selftest.report.violations import (
+    explain_violations,
+    explanation_lines,
+    lines_for_every_service,
+    number_steps,
+)
 from tenfold.cluster.renamed import standard_fault_name
 
 # How many findings of each category are shown.
@@ -51,8 +58,6 @@ SUMMARY_FINDINGS_MAX = 10
 REPORT_FINDINGS_MAX = 50
 SCREEN_LINES = 37
 """With the errors that follow it on stderr, the last screen has at most 40 lines."""
-EXPLANATION_LINES_MIN = 15
-"""This is enough for a violation of each core service and of the cluster."""
 SCREEN_FINDINGS_MAX = 6
 SCREEN_FIGURES = ("longest outage", "skipped", "replay")
 
@@ -66,14 +71,14 @@ def format_summary(check: CheckResult, report_path: Path | None = None, *, verbo
     ending = [f"verdict: {check.result.verdict} ({_explain_verdict(check)})"]
     if report_path is not None:
         ending.append(f"report with charts: {report_path.with_name(HTML_REPORT)}")
-    lines = [*guarantee_lines_by_service(check.guarantees), "", *timeline_lines(check.timeline)]
+    lines = [*guarantee_lines_by_service(check.guarantees, verbose=verbose), "", *timeline_lines(check.timeline)]
     if is_of_workload_file(check):  # Its few figures are the user's own, and its story has the faults.
         findings = [check.explanation, *story_lines(check), *_finding_lines(check, SUMMARY_FINDINGS_MAX)]
         lines += _paragraphs(_figure_lines([*check.figures, *files]), filter(None, findings))
     else:
         figures = _screen_figures(check)
         counters = [(label, value) for label, value in check.figures if verbose and label not in figures]
-        violations = _first_findings("", check.violations, SUMMARY_FINDINGS_MAX)
+        violations = _first_findings("", _violations_by_turns(check), SUMMARY_FINDINGS_MAX)
         lines += _paragraphs(*_stories(check, whole_programs=verbose), violations, _figure_lines([*counters, *files]))
         lines += _last_screen(check, figures, SCREEN_LINES - len(ending))
     return "\n".join([*lines, *ending])
@@ -90,8 +95,10 @@ def _last_screen(check: CheckResult, figures: Mapping[str, object], lines_max: i
     services = align_columns([SERVICE_COLUMNS, *service_rows(check)])
     waits = lock_wait_lines(check)
     lines = _paragraphs(services, waits, map(one_line, [*_figure_lines(figures.items()), *remarks]))
-    free_lines = max(EXPLANATION_LINES_MIN, lines_max - len(lines) - 1)
-    return [*lines, *_paragraphs(explanation_lines(explain_violations(check), free_lines))]
+    explanations = explain_violations(check)
+    # If many services have a violation, their explanations push the rest off the screen.
+    free_lines = max(min(lines_for_every_service(explanations), lines_max - 1), lines_max - len(lines) - 1)
+    return [*lines, *_paragraphs(explanation_lines(explanations, free_lines))]
 
 
 def _screen_figures(check: CheckResult) -> dict[str, object]:
@@ -141,22 +148,34 @@ def story_lines(check: CheckResult) -> list[str]:
 
 
 def _stories(check: CheckResult, *, whole_programs: bool = False) -> list[list[str]]:
-    """Return the lines of each story. Of those with the same guarantee and headline, only the first is told."""
+    """Return the lines of each story. Of those with the same guarantee and headline, only the first is told.
+
+    Every service has its first story before any has its second.
+    """
     stories: dict[tuple[str, str], list[str]] = {}
     with counting_from(check.zero_s):
         for witness in check.witnesses() if check.violations else ():
             if witness.story:
                 steps = witness.program.splitlines() if whole_programs and witness.program else number_steps(witness)
                 lines = [f"{witness.headline or witness.text}:", *(f"  {step}" for step in steps)]
+                if witness.program and not whole_programs:  # The excerpt does not say how the replies differ.
+                    lines.append(f"  # {one_line(witness.text)}")
                 stories.setdefault((witness.guarantee, witness.headline), lines)
-    return list(stories.values())[: REPORT_FINDINGS_MAX if whole_programs else SUMMARY_FINDINGS_MAX]
+    told = by_turns(stories, itemgetter(0))[: REPORT_FINDINGS_MAX if whole_programs else SUMMARY_FINDINGS_MAX]
+    return [stories[key] for key in told]
+
+
+def _violations_by_turns(check: CheckResult) -> list[str]:
+    """In a run of several workloads, each violation begins with the name of its own."""
+    has_names = len(check.workloads) > 1
+    return by_turns(check.violations, lambda text: text.partition(":")[0]) if has_names else list(check.violations)
 
 
 def _finding_lines(check: CheckResult, limit: int) -> Iterator[str]:
     """Yield at most `limit` findings of each category, and a count of the rest."""
     by_prefix = {
         f"{check.low_confidence_label}: ": check.shown_low_confidence_reasons,
-        "": check.violations,
+        "": _violations_by_turns(check),
         "undecided: ": check.undecided,
     }
     for prefix, findings in by_prefix.items():

@@ -1,39 +1,38 @@
 """Explains each violated guarantee in a few lines: what went wrong, the calls that show it, and the faults before it.
 
-One bug can break many guarantees, each many times. Only one violation of each guarantee is explained, and every service
-gets its turn before any gets a second one.
+One bug can break many guarantees, each many times. Only the clearest case of each guarantee is explained, and every
+service gets its turn before any gets a second one.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
-from itertools import chain, zip_longest
 from typing import NamedTuple
 
-from tenfold.chaos.base.report.clock import counting_from
-from tenfold.chaos.base.report.markup import shorten
-from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
+from tenfold.chaos.base.report.clock import counting_from, shown_s
+from tenfold.chaos.base.report.markup import format_count, shorten
 from tenfold.chaos.selftest.checkers.guarantees import GuaranteeResult
 from tenfold.chaos.selftest.checkers.result import CheckResult, Witness, one_line
-from tenfold.chaos.selftest.history import Operation
+from tenfold.chaos.selftest.report.cases import Case, by_turns, clearest_case, ended_ns, obscurity
 from tenfold.chaos.selftest.report.node_faults import (
     describe_moment,
     describe_preceding_faults,
     describe_surrounding_faults,
-    of_nodes,
 )
 from tenfold.chaos.selftest.report.services import service_of
 from tenfold.chaos.selftest.report.witnesses import describe_call
+from tenfold.chaos.selftest.sequences.story import FAULTS_COMMENT
 
 SEEN_AT = re.compile(r" \(seen at [\d.]+ s\)$|, seen at [\d.]+ s(?=\)$)")
 """The end of many violations' texts, which the sentence on the faults would repeat."""
-TEXT_CHARACTERS_MAX = 600
+TEXT_CHARACTERS_MAX = 700
 STEP_CHARACTERS_MAX = 300
-STEPS_MIN = 5
-"""Fewer lines could not show the first call, a gap, and the last call with both of its replies."""
+STEPS_MIN = 4
+"""Fewer lines seldom show how the data was stored, what happened to it, and the call that found it wrong."""
 LINES_MIN = 2
 """An explanation always has its sentence and its faults."""
+LEADER_CHANGES_MAX = 4
 
 
 class Explanation(NamedTuple):
@@ -42,36 +41,41 @@ class Explanation(NamedTuple):
     steps: Sequence[str]
     faults: str
 
+    @property
+    def lines_wanted(self) -> int:
+        return LINES_MIN + min(len(self.steps), STEPS_MIN)
+
 
 def explain_violations(check: CheckResult) -> list[Explanation]:
-    """Return an explanation for each violated guarantee. Losses of data come first."""
-    by_service: dict[str, list[Explanation]] = {}
-    for explanation in sorted(_explain_run(check), key=lambda entry: not entry.guarantee.endswith("-durable")):
-        by_service.setdefault(service_of(explanation.guarantee), []).append(explanation)
-    return list(filter(None, chain.from_iterable(zip_longest(*by_service.values()))))
+    """Return an explanation for each violated guarantee. Within a service, losses of data come first."""
+    losses_first = sorted(_explain_run(check), key=lambda entry: not entry.guarantee.endswith("-durable"))
+    return by_turns(losses_first, lambda explanation: explanation.guarantee)
+
+
+def lines_for_every_service(explanations: Sequence[Explanation]) -> int:
+    """Return how many lines it takes to explain one violation of each service, and to name the others."""
+    firsts = explanations[: _count_services(explanations)]
+    return sum(explanation.lines_wanted for explanation in firsts) + (len(explanations) > len(firsts))
 
 
 def explanation_lines(explanations: Sequence[Explanation], lines_max: int) -> list[str]:
-    """Fit the explanations into `lines_max` lines. A service's second one appears only if all have room for steps."""
-    services = len({service_of(explanation.guarantee) for explanation in explanations})
-    count = min(max(services, lines_max // (LINES_MIN + STEPS_MIN)), (lines_max - 1) // LINES_MIN)
-    shown = explanations[:count]
-    spare_lines = lines_max - LINES_MIN * len(shown) - (1 if len(explanations) > count else 0)
+    """Fit the explanations into `lines_max` lines. A service's second one takes no line from any first one."""
+    count = min(_count_services(explanations), (lines_max - 1) // LINES_MIN)
+    spare_lines = lines_max - LINES_MIN * count - (len(explanations) > count)
+    step_counts = _share_lines(spare_lines, [len(explanation.steps) for explanation in explanations[:count]])
+    spare_lines -= sum(step_counts)
+    for explanation in explanations[count:]:
+        if explanation.lines_wanted > spare_lines:
+            break
+        step_counts.append(min(len(explanation.steps), spare_lines - LINES_MIN))
+        spare_lines -= LINES_MIN + step_counts[-1]
     lines = []
-    for position, explanation in enumerate(shown, 1):
-        reserved = sum(min(len(later.steps), STEPS_MIN) for later in shown[position:])
-        steps = _abridge(explanation.steps, max(spare_lines - reserved, min(spare_lines, STEPS_MIN)))
-        spare_lines -= len(steps)
+    for explanation, step_count in zip(explanations, step_counts, strict=False):
+        steps = _abridge(explanation.steps, step_count)
         lines += [explanation.sentence, *(f"  {line}" for line in (*steps, explanation.faults))]
-    if others := explanations[len(shown) :]:
+    if others := explanations[len(step_counts) :]:
         lines.append(f"Also violated: {', '.join(dict.fromkeys(other.guarantee for other in others))}.")
     return list(map(one_line, lines))
-
-
-def faults_concerning(witness: Witness, faults: Sequence[FaultPeriod]) -> list[FaultPeriod]:
-    """Return the faults of nodes, and those of the lock holders whose operations show the violation."""
-    of_holders = [fault for fault in faults if fault.target in witness.workers]
-    return sorted([*of_nodes(faults), *of_holders], key=lambda fault: fault.start_ns)
 
 
 def number_steps(witness: Witness) -> list[str]:
@@ -79,14 +83,25 @@ def number_steps(witness: Witness) -> list[str]:
     return [step if witness.program else f"{number}. {step}" for number, step in enumerate(witness.story, 1)]
 
 
-def _abridge(steps: Sequence[str], count: int) -> Sequence[str]:
-    """Keep the first call, which usually stores the data, and the last steps."""
-    if len(steps) <= count:
-        return steps
-    if count < STEPS_MIN:
-        return []
-    first_call = [step for step in steps[: 2 - count] if not step.startswith("#")][:1]
-    return [*first_call, "...", *steps[len(first_call) + 1 - count :]]
+def _count_services(explanations: Sequence[Explanation]) -> int:
+    return len({service_of(explanation.guarantee) for explanation in explanations})
+
+
+def _share_lines(lines: int, wishes: Sequence[int]) -> list[int]:
+    """Hand the lines out one at a time, to each wish in turn until it is met."""
+    shares = [0] * len(wishes)
+    for turn in range(max(wishes, default=0)):
+        for position, wish in enumerate(wishes):
+            if turn < wish and sum(shares) < lines:
+                shares[position] += 1
+    return shares
+
+
+def _abridge(steps: Sequence[str], count: int) -> list[str]:
+    """Keep the last step, then the first call, which usually stores the data, then the latest calls, then comments."""
+    calls = [position for position, step in enumerate(steps) if not step.startswith("#")]
+    by_importance = dict.fromkeys([len(steps) - 1, *calls[:1], *reversed(calls), *reversed(range(len(steps)))])
+    return [steps[position] for position in sorted(list(by_importance)[:count])]
 
 
 def _explain_run(check: CheckResult) -> Iterator[Explanation]:
@@ -101,33 +116,46 @@ def _explain_run(check: CheckResult) -> Iterator[Explanation]:
         if not by_guarantee:
             violated = (row.name for row in check.guarantees if row.result is GuaranteeResult.VIOLATED)
             by_guarantee[next(violated, "")] = [Witness(check.violations[0])]
-        explanations = [_explain(name, witnesses, check.faults) for name, witnesses in by_guarantee.items()]
+        cases = {name: clearest_case(witnesses, check) for name, witnesses in by_guarantee.items()}
+        ranked = sorted(cases, key=lambda name: obscurity(cases[name]))
+        explanations = [_explain(name, cases[name], len(by_guarantee[name])) for name in ranked]
     yield from explanations
 
 
-def _explain(guarantee: str, witnesses: Sequence[Witness], all_faults: Sequence[FaultPeriod]) -> Explanation:
-    witness = witnesses[0]
-    service = service_of(guarantee)
-    calls = sorted({call.invoked: call for call in witness.operations}.values(), key=_ended_ns)
-    faults = faults_concerning(witness, all_faults)
-    steps = witness.story or [f"{describe_moment(faults, _ended_ns(call))}: {describe_call(call)}" for call in calls]
-    text = shorten(SEEN_AT.sub("", witness.text.removeprefix(f"{service}: ")), TEXT_CHARACTERS_MAX)
-    others = " (one of several cases)" if len(witnesses) > 1 else ""
+def _explain(guarantee: str, case: Case, case_count: int) -> Explanation:
+    witness = case.witness
+    steps = [step for step in witness.story if not step.startswith(FAULTS_COMMENT)] or [
+        f"{describe_moment(case.faults, ended_ns(call))}: {describe_call(call)}" for call in case.calls
+    ]
+    text = shorten(SEEN_AT.sub("", witness.text.removeprefix(f"{service_of(guarantee)}: ")), TEXT_CHARACTERS_MAX)
+    if witness.headline and not witness.program:  # The text alone is then too technical.
+        text = f"{witness.headline}: {text}"
+    others = " (one of several cases)" if case_count > 1 else ""
     return Explanation(
         guarantee,
         f"{guarantee or 'A guarantee'} was violated{others}: {text}",
         [shorten(step, STEP_CHARACTERS_MAX) for step in number_steps(witness._replace(story=steps))],
-        _describe_faults(witness, calls, faults),
+        describe_surroundings(case),
     )
 
 
-def _describe_faults(witness: Witness, calls: Sequence[Operation], faults: Sequence[FaultPeriod]) -> str:
-    if witness.seen_ns is None and len(calls) == 1:  # What contradicts the call, such as an expiry, may come later.
-        return describe_surrounding_faults(faults, _ended_ns(calls[0]))
-    since_ns = min((call.invoked_ns for call in calls), default=None) if witness.since_ns is None else witness.since_ns
-    seen_ns = max(map(_ended_ns, calls), default=None) if witness.seen_ns is None else witness.seen_ns
-    return describe_preceding_faults(faults, since_ns, seen_ns)
-
-
-def _ended_ns(call: Operation) -> int:
-    return call.completed_ns or call.invoked_ns
+def describe_surroundings(case: Case) -> str:
+    """Return sentences on the faults and the changes of leader that touched the shards of a case in its window."""
+    if case.witness.needs_no_fault:
+        return "No fault was involved: a node that had none gave the same reply."
+    if case.has_open_end:
+        return describe_surrounding_faults(case.faults, ended_ns(case.calls[0]))
+    place = f"{'shards' if len(case.shards) > 1 else 'shard'} {', '.join(map(str, sorted(case.shards)))}"
+    sentences = [
+        describe_preceding_faults(
+            case.faults, case.since_ns, case.seen_ns, place if case.shards else "", len(case.other_faults)
+        )
+    ]
+    if changes := case.leader_changes:
+        texts = [
+            f"shard {change.shard} from {change.former} to {change.leader} at {shown_s(change.time_ns):.1f} s"
+            for change in changes[-LEADER_CHANGES_MAX:]
+        ]
+        earlier = [format_count(len(changes) - len(texts), "earlier one")] if len(changes) > len(texts) else []
+        sentences.append(f"{'Changes' if len(changes) > 1 else 'Change'} of leader: {'; '.join([*earlier, *texts])}.")
+    return " ".join(sentences)

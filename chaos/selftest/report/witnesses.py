@@ -67,7 +67,7 @@ def draw_witness(page: Page, witness: Witness, faults: Sequence[FaultPeriod], re
     account = element("ol", steps) if steps else element("p", text)
     if witness.program:
         whole = details("The whole program", element("pre", shorten(witness.program, PROGRAM_CHARACTERS_MAX)))
-        account = element("div", element("pre", "\n".join(witness.story)), whole)
+        account = element("div", element("p", text), element("pre", "\n".join(witness.story)), whole)
     title = (
         [element("h3", shorten(witness.headline, TEXT_CHARACTERS_MAX)), account]
         if witness.headline
@@ -92,7 +92,7 @@ def draw_witness(page: Page, witness: Witness, faults: Sequence[FaultPeriod], re
         table(columns, rows, numbers=("sent", "ended")),
         omission(len(operations), len(distinct), "operations"),
         events_table(nearby) if nearby else None,
-        details("In the checker's terms", element("p", text)) if steps else None,
+        details("In the checker's terms", element("p", text)) if steps and not witness.program else None,
     )
 
 
@@ -107,7 +107,7 @@ def describe_call(operation: Operation) -> str:
         if operation.type == "ok":
             others, _, response = others.removeprefix("(").partition(") returned ")
         return f"{operation.f}({', '.join(filter(None, [repr(key), others]))}) -> {response}"
-    arguments = repr(key)
+    arguments = ", ".join([repr(key), *_describe_lock_options(operation)])
     if value and operation.f.endswith(READS):
         response = repr(value) if response == "ok" else f"{value!r}, {response}"
     elif value:
@@ -212,6 +212,21 @@ def _describe_operation(operation: Operation) -> str:
     """Return the kind of an operation in standard terms, such as `acknowledge` or `final get`."""
     name = OPERATION_NAMES.get(operation.f, operation.f)
     return f"final {name}" if operation.final else name
+
+
+def _describe_lock_options(operation: Operation) -> list[str]:
+    """Return the options of a request for a lock or its lease, and the lease, by which the checker's text names it."""
+    request = operation.lock_request
+    options = {
+        "lease": request.lease and f"{request.lease:x}",
+        "mode": request.mode,
+        "permits": request.capacity and f"{request.permits} of {request.capacity}",
+        "ttl_ms": request.ttl_ms,
+        "wait_ms": request.wait_ms,
+        "delay_ms": request.delay_ms,
+        "reentrant": request.reentrant,
+    }
+    return [f"{name}={value}" for name, value in options.items() if value and operation.f != "put"]
 
 
 def _describe_condition(operation: Operation) -> str:

@@ -107,7 +107,10 @@ def _check_trials(history: History, probe: Scenario) -> Findings:
 
 def _trial_witness(failure: Event, history: History) -> Witness:
     text = f"{failure.note} (seen at {shown_s(failure.time):.2f} s)"
-    return Witness(text, calls_before(failure, history.probes), guarantee=failure.f, seen_ns=failure.time)
+    shards = frozenset([failure.shard] if failure.shard else [])
+    return Witness(
+        text, calls_before(failure, history.probes), guarantee=failure.f, seen_ns=failure.time, shards=shards
+    )
 
 
 def _check_journeys(history: History, scenario: Scenario) -> Findings:

@@ -25,6 +25,8 @@ R = TypeVar("R")
 SHOWN_CHARACTERS_MAX = 200
 SHOWN_ELEMENTS_MAX = 1000
 WITNESS_CALLS_MAX = 8
+MARKER = "marker"
+"""A probe puts this word into the keys or values that it writes only to see that the cluster has got that far."""
 
 
 class CallRecorder:
@@ -108,7 +110,10 @@ class _Iteration(AsyncIterator[Any]):
 
 
 def calls_before(failure: Event, events: Iterable[Event]) -> list[Operation]:
-    """Return the first and the last answered calls of a failed trial: those on the data that it names, if it does."""
+    """Return the first and the last answered calls of a failed trial: those on the data that it names, if it does.
+
+    The probe's markers are left out, and so are the polls between the first and the last with the same result.
+    """
     invocations: dict[int, Event] = {}
     calls = []
     for event in events:
@@ -120,11 +125,21 @@ def calls_before(failure: Event, events: Iterable[Event]) -> list[Operation]:
                 calls.append(
                     Operation(event.trial, event.f, invocation.key or "", event.type, *times, value, error=event.error)
                 )
+    calls = [call for call in calls if MARKER not in f"{call.key} {call.value}"]
     names = _names_in(failure.note or "")
     if named := [call for call in calls[:-1] if names & _names_in(f"{call.key} {call.value}")]:
         calls = [*named, calls[-1]]
+    calls = _without_repeats(calls)
     half = WITNESS_CALLS_MAX // 2
     return calls[:half] + calls[half:][-half:]
+
+
+def _without_repeats(calls: Iterable[Operation]) -> list[Operation]:
+    kept = []
+    for _, equal_calls in itertools.groupby(calls, lambda call: (call.f, call.key, call.value, call.error)):
+        first, *repeats = equal_calls
+        kept += [first, *repeats[-1:]]
+    return kept
 
 
 def _names_in(text: str) -> set[str]:

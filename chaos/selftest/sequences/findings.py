@@ -16,6 +16,7 @@ from typing import NamedTuple
 import msgspec
 
 from tenfold.chaos.base.report.markup import format_count
+from tenfold.chaos.selftest.checkers.disturbances import Disturbances
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
 from tenfold.chaos.selftest.checkers.occasions import ANY_EFFECT, NodeFaults, faults_of_service
 from tenfold.chaos.selftest.checkers.result import CheckResult, Witness
@@ -70,9 +71,10 @@ def _check_service(guarantee: Guarantee, events: Sequence[Event], history: Histo
         if event.type == "ok":
             sequences.setdefault(event.key, []).append(_parse(event))
     differing = list(filter(None, map(_up_to_difference, sequences.values())))
-    faults = find_node_faults(history) if differing else []
+    disturbances = Disturbances(history)
     for steps in sorted(differing, key=len):
         last = steps[-1].comparison
+        faults = find_node_faults(history, disturbances, last.shards)
         findings.violations.append(FailedSequence(steps, faults).witness(guarantee.name))
         findings.scripts.append(Script(last.table, last.number, tuple(step.comparison.step for step in steps)))
         if reports_loss(last.cluster):
@@ -105,7 +107,7 @@ def _parse(event: Event) -> RecordedStep:
 
 def _up_to_difference(steps: Sequence[RecordedStep]) -> Sequence[RecordedStep]:
     """Return the steps up to the first that differs, or none if all agree."""
-    return next((steps[:count] for count, step in enumerate(steps, 1) if step.difference), ())
+    return next((steps[:count] for count, step in enumerate(steps, 1) if step.differs), ())
 
 
 def _count_occasions(steps: Sequence[RecordedStep], faults: NodeFaults) -> int:

@@ -7,7 +7,7 @@ import hashlib
 import re
 from collections.abc import Callable, Iterable, Mapping
 from itertools import zip_longest
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 from google.protobuf.message import Message
@@ -18,6 +18,8 @@ from tenfold.cluster.errors import Code, TenfoldError
 
 Normaliser = Callable[[Any], object] | None
 """Returns the comparable part of a field. None leaves the field out."""
+ReplyPath = tuple[str | int, ...]
+"""The names of fields and the positions in lists that lead to a part of a reply."""
 
 UNLESS_FORGOTTEN = "unless forgotten"
 """The name of a field whose value the cluster may have lost, as a cache does. It must not have any other value."""
@@ -28,7 +30,7 @@ LOST = "lost: "
 TEXT_BYTES_MAX = 80
 STORED_BYTES_MAX = 300
 SHOWN_CHARACTERS_MAX = 160
-_ABSENT = object()
+ABSENT = object()
 
 
 class Incomparable(Exception):
@@ -112,49 +114,34 @@ def abbreviate(reply: Json) -> Json:
     return reply if len(encoded) <= STORED_BYTES_MAX else _digest(encoded)
 
 
-class Difference(NamedTuple):
-    """The first place at which two replies differ, and what each has there."""
-
-    place: str
-    twin: Json
-    cluster: Json
-
-
-def find_difference(twin: Json, cluster: Json) -> str:
-    """Describe the first difference between two replies, or return "" if the cluster's is allowed."""
-    difference = locate_difference(twin, cluster)
-    if difference is None:
-        return ""
-    place, twin, cluster = difference
-    if _is_wrong(cluster):
-        return f"{cluster[WRONG]}{', also without faults' if twin == cluster else ''}"
-    return f"{place} was {show(cluster)}, but {show(twin)} without faults"
-
-
-def _is_wrong(reply: Json) -> bool:
+def is_wrong(reply: Json) -> bool:
     return isinstance(reply, dict) and reply.keys() == {WRONG}
 
 
 def reports_loss(reply: Json) -> bool:
-    return _is_wrong(reply) and str(reply[WRONG]).startswith(LOST)
+    return is_wrong(reply) and str(reply[WRONG]).startswith(LOST)
 
 
-def locate_difference(twin: Json, cluster: Json, path: str = "") -> Difference | None:
-    here = Difference(path.removeprefix(".") or "the reply", twin, cluster)
-    if _is_wrong(cluster):
-        return here
+def locate_difference(twin: Json, cluster: Json) -> ReplyPath | None:
+    """Return the first place at which two replies differ, or None if the cluster's is allowed."""
+    if is_wrong(cluster):
+        return ()
     if twin == cluster:
         return None
+    parts: list[tuple[str | int, Json, Json]]
     if isinstance(twin, dict) and isinstance(cluster, dict):
-        names = [name for name in twin | cluster if (name, cluster.get(name, _ABSENT)) != (UNLESS_FORGOTTEN, None)]
-        parts = [(twin.get(name, _ABSENT), cluster.get(name, _ABSENT), f"{path}.{name}") for name in names]
+        names = [name for name in twin | cluster if (name, cluster.get(name, ABSENT)) != (UNLESS_FORGOTTEN, None)]
+        parts = [(name, twin.get(name, ABSENT), cluster.get(name, ABSENT)) for name in names]
     elif isinstance(twin, list) and isinstance(cluster, list):
-        pairs = enumerate(zip_longest(twin, cluster, fillvalue=_ABSENT))
-        parts = [(of_twin, of_cluster, f"{path}[{index}]") for index, (of_twin, of_cluster) in pairs]
+        pairs = enumerate(zip_longest(twin, cluster, fillvalue=ABSENT))
+        parts = [(index, of_twin, of_cluster) for index, (of_twin, of_cluster) in pairs]
     else:
-        return here
-    return next(filter(None, (locate_difference(*part) for part in parts)), None)
+        return ()
+    for step, of_twin, of_cluster in parts:
+        if (rest := locate_difference(of_twin, of_cluster)) is not None:
+            return (step, *rest)
+    return None
 
 
 def show(reply: Json) -> str:
-    return "absent" if reply is _ABSENT else shorten(msgspec.json.encode(reply).decode(), SHOWN_CHARACTERS_MAX)
+    return "absent" if reply is ABSENT else shorten(msgspec.json.encode(reply).decode(), SHOWN_CHARACTERS_MAX)

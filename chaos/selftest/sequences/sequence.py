@@ -17,7 +17,7 @@ from tenfold.chaos.selftest.sequences.replies import (
     Incomparable,
     NotServed,
     abbreviate,
-    find_difference,
+    locate_difference,
     to_json,
 )
 from tenfold.chaos.selftest.sequences.steps import CONTENTS, TOO_OLD, Comparison, Loss, Script, Step, sequence_name
@@ -102,11 +102,14 @@ class TwinSequence:
             self.has_ended = True
             self._record("info", comparison(), note=TOO_OLD)
             return True
-        self.has_ended = bool(find_difference(twin, cluster))
+        self.has_ended = locate_difference(twin, cluster) is not None
         calls.end_step(keeps_calls=is_write or self.has_ended)
         if not self.has_ended and twin == cluster:
             twin, cluster = abbreviate(twin), abbreviate(cluster)
-        self._record("ok", comparison(twin, cluster, calls.program() if self.has_ended else None))
+        if self.has_ended:
+            self._record("ok", comparison(twin, cluster, calls.program(), sorted(self._cluster.shards())))
+        else:
+            self._record("ok", comparison(twin, cluster))
         stage.compared_steps[self.service] += 1
         if step.operation == CONTENTS:
             self.faults_checked = faults

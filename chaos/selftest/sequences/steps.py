@@ -69,6 +69,8 @@ class Comparison(msgspec.Struct, frozen=True):
     cluster: Json = None
     program: Program | None = None
     """Only a step that differs has it."""
+    shards: list[int] = []
+    """Likewise, the shards of the sequence's objects, if its table knows them."""
 
 
 def sequence_name(table: str, number: int) -> str:

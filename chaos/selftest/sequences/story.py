@@ -1,29 +1,35 @@
 """Explains a sequence that differs from its twin.
 
 The *program* has all its writes as Python, with the faults and the replies as comments. The *story* is an excerpt that
-fits on a screen: the step that differs, and the few writes that most probably concern it.
+fits on a screen: the step that differs, and the few writes that most probably concern it. The witness's text says how
+the replies differ.
 """
 
 from __future__ import annotations
 
 import itertools
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple
 
 from tenfold.chaos.base.report.clock import shown_s
 from tenfold.chaos.base.report.markup import format_count, shorten
+from tenfold.chaos.selftest.checkers.disturbances import Disturbances
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_reported_faults
 from tenfold.chaos.selftest.checkers.result import Witness
 from tenfold.chaos.selftest.history import Event, History, Operation
+from tenfold.chaos.selftest.sequences.differences import find_difference
 from tenfold.chaos.selftest.sequences.python_source import KEPT_BYTES
-from tenfold.chaos.selftest.sequences.replies import SHOWN_CHARACTERS_MAX, find_difference, locate_difference, show
+from tenfold.chaos.selftest.sequences.replies import SHOWN_CHARACTERS_MAX, locate_difference, show
 from tenfold.chaos.selftest.sequences.steps import CONTENTS, RETRY, Comparison, Loss
 
-EARLIER_STEPS_MAX = 2
+EARLIER_STEPS_MAX = 3
 STORY_CALLS_MAX = 2
 STORY_FAULTS_MAX = 4
+FAULTS_COMMENT = "# faults: "
+"""It begins the lines of a story that list faults. A report that lists them itself leaves those out."""
 QUOTED = re.compile(r"""["']([^"']+)["']""")
+NAME = re.compile(r"[@\w/]+")
 
 
 class RecordedStep(NamedTuple):
@@ -33,6 +39,10 @@ class RecordedStep(NamedTuple):
     @property
     def operation(self) -> str:
         return self.comparison.step.operation
+
+    @property
+    def differs(self) -> bool:
+        return locate_difference(self.comparison.twin, self.comparison.cluster) is not None
 
     @property
     def difference(self) -> str:
@@ -50,9 +60,13 @@ class NodeFault(NamedTuple):
         return f"{self.label} at {shown_s(self.time_ns):.1f} s"
 
 
-def find_node_faults(history: History) -> list[NodeFault]:
-    """Return the faults of nodes in order. The simulator records its own kinds only as descriptions."""
-    faults = [NodeFault(fault.start_ns, _name(fault)) for fault in find_reported_faults(history) if fault.step.effects]
+def find_node_faults(history: History, disturbances: Disturbances, shards: Collection[int]) -> list[NodeFault]:
+    """Return, in order, the faults that touched the shards. The simulator records its own only as descriptions."""
+    faults = [
+        NodeFault(fault.start_ns, _name(fault))
+        for fault in find_reported_faults(history)
+        if fault.step.effects and disturbances.has_touched(fault, shards)
+    ]
     described = (event for event in history.faults if event.type == "info" and event.node is None and event.note)
     return sorted([*faults, *(NodeFault(event.time, f"{event.f} ({event.note})") for event in described)])
 
@@ -84,7 +98,8 @@ class FailedSequence:
             f"(step {len(self._steps)} of the generated sequence {name}, seen at {shown_s(last.event.time):.2f} s)"
         )
         headline = f"Sequence {name} got another reply from the cluster than from a twin without faults"
-        if last.comparison.twin == last.comparison.cluster:
+        is_twin_wrong = last.comparison.twin == last.comparison.cluster
+        if is_twin_wrong:
             headline = f"Sequence {name} got a wrong reply, also from a twin without faults"
         return Witness(
             text,
@@ -95,6 +110,8 @@ class FailedSequence:
             since_ns=self._began_ns(self._earliest_cause()),
             seen_ns=last.event.time,
             program="\n".join(self._program()),
+            shards=frozenset(last.comparison.shards),
+            needs_no_fault=is_twin_wrong,
         )
 
     def _subject(self) -> str:
@@ -118,12 +135,24 @@ class FailedSequence:
         return next(index for index, calls in enumerate(self._calls) if any(line.endswith(call) for line in calls))
 
     def _earliest_cause(self) -> int:
-        """Return the index of the first step after which a fault can have caused the difference.
+        """Return the index of the step from which the faults are listed.
 
-        Contents that matched later rule nothing out, because a replica's damage shows only once it leads.
+        That is the last time that the same check passed. A fault before it may have damaged a replica, but that shows
+        only after another one has made it lead. Any other step can depend on hidden state from any earlier write.
         """
+        if (match := self._last_match()) is not None:
+            return match
         original = self._original()
         return original if original is not None and original < len(self._steps) - 1 else 0
+
+    def _last_match(self) -> int | None:
+        """Return the index of the last step that made the same check of the contents or of a retry, and passed."""
+        if self._last.operation not in (RETRY, CONTENTS):
+            return None
+        matches = [index for index, step in enumerate(self._steps[:-1]) if step.operation == self._last.operation]
+        if self._last.operation == RETRY:
+            matches = [index for index in matches if set(self._decisive_calls()) <= set(self._calls[index])]
+        return matches[-1] if matches else None
 
     def _began_ns(self, index: int) -> int:
         """An event marks the end of its step. The quickest step shows from when the steps' own times count."""
@@ -137,10 +166,13 @@ class FailedSequence:
             return [original]
         # Long data is shown only by its start, and at greater length in a reply than in a call.
         words = {word[:KEPT_BYTES] if "..." in word else word for word in QUOTED.findall(self._last.difference)}
+        # A place in a reply, or the differing step, names an object as the arguments of the other steps do.
+        names = set(NAME.findall(self._last.difference.partition(" was ")[0])) | _names_in(self._last)
 
-        def relevance(index: int) -> tuple[bool, int]:
+        def relevance(index: int) -> tuple[bool, int, bool]:
             was_accepted = not str(self._steps[index].comparison.cluster).startswith("error ")
-            return was_accepted, len(words.intersection(QUOTED.findall(" ".join(self._calls[index]))))
+            mentions = len(words.intersection(QUOTED.findall(" ".join(self._calls[index]))))
+            return was_accepted, mentions, not names.isdisjoint(_names_in(self._steps[index]))
 
         writes = [index for index in earlier if self._calls[index] and self._steps[index].operation != RETRY]
         writes.sort(key=relevance)
@@ -148,31 +180,28 @@ class FailedSequence:
 
     def _story(self) -> Iterator[str]:
         shown = [*self._related_steps(), len(self._steps) - 1]
-        yield from _summarise(self._faults_between(self._earliest_cause(), shown[0]))
+        yield from _summarise(self._faults_between(min(self._earliest_cause(), shown[0]), shown[0]))
         for index, following in itertools.pairwise(shown):
             yield from self._annotate(index, _excerpt(self._calls[index]))
             skipped = [self._steps[other].operation for other in range(index + 1, following) if self._calls[other]]
             if skipped:
                 yield f"# {format_count(len(skipped), 'further step')}: {', '.join(dict.fromkeys(skipped))}"
             yield from _summarise(self._faults_between(index, following))
-        yield from self._annotate(shown[-1], _excerpt(self._decisive_calls()))
-        yield from self._replies()
-        yield from self._since_last_match()
+        # The reads of the contents would crowd out the writes, and the witness's text names the one that differs.
+        if self._last.operation == CONTENTS:
+            yield f"# the contents differed at {shown_s(self._began_ns(shown[-1])):.1f} s{self._since_last_match()}"
+        else:
+            yield from self._annotate(shown[-1], _excerpt(self._decisive_calls()), self._since_last_match())
 
-    def _since_last_match(self) -> Iterator[str]:
+    def _since_last_match(self) -> str:
         """Say what has happened since the same check last passed, which has probably brought the difference out."""
-        last = len(self._steps) - 1
-        matches = [index for index in range(last) if self._steps[index].operation == self._last.operation]
-        if self._last.operation == RETRY:
-            matches = [index for index in matches if set(self._decisive_calls()) <= set(self._calls[index])]
-        if self._last.operation not in (RETRY, CONTENTS) or not matches:
-            return
-        match = matches[-1]
+        last, match = len(self._steps) - 1, self._last_match()
+        if match is None:
+            return ""
         writes = dict.fromkeys(self._steps[index].operation for index in range(match + 1, last) if self._calls[index])
-        faults = "; ".join(map(str, self._faults_between(match, last)))
-        yield (
-            f"# the same check last passed at {shown_s(self._began_ns(match)):.1f} s; "
-            f"steps since: {', '.join(writes) or 'none'}; faults since: {faults or 'none'}"
+        return (
+            f"; the same check last passed at {shown_s(self._began_ns(match)):.1f} s; "
+            f"writes since: {', '.join(writes) or 'none'}"
         )
 
     def _program(self) -> Iterator[str]:
@@ -186,7 +215,7 @@ class FailedSequence:
             for line in self._annotate(index, _fold_repeats(calls)):
                 # An interactive interpreter needs an empty line after a compound statement.
                 yield line + "\n" if line.startswith(("for ", "with ")) else line
-        yield from self._replies()
+        yield f"# {self._last.difference}"
 
     def _faults_between(self, first: int, last: int) -> list[NodeFault]:
         """Return the faults from one step to another. One that hit the step that differs counts as before it."""
@@ -196,7 +225,7 @@ class FailedSequence:
         )
         return [fault for fault in self._faults if start_ns < fault.time_ns <= end_ns]
 
-    def _annotate(self, index: int, calls: Sequence[str]) -> list[str]:
+    def _annotate(self, index: int, calls: Sequence[str], remark: str = "") -> list[str]:
         """Return a step's calls, with its time and its reply in a comment."""
         if not calls:
             return []
@@ -204,23 +233,23 @@ class FailedSequence:
         comment = f"{step.operation} at {shown_s(self._began_ns(index)):.1f} s{self._loss_of(step)}"
         if step is not self._last and step.comparison.cluster is not None and step.operation != RETRY:
             comment += f": {show(step.comparison.cluster)}"
-        return [*calls[:-1], f"{calls[-1]}  # {comment}"]
+        return [*calls[:-1], f"{calls[-1]}  # {comment}{remark}"]
 
     def _loss_of(self, step: RecordedStep) -> str:
         loss = step.comparison.step.loss
         return "" if loss is Loss.NONE else f" [first reply {loss}]"
 
-    def _replies(self) -> Iterator[str]:
-        difference = locate_difference(self._last.comparison.twin, self._last.comparison.cluster)
-        assert difference is not None
-        yield f"# on the cluster, {difference.place} was {show(difference.cluster)}"
-        yield f"# without faults, {difference.place} was {show(difference.twin)}"
+
+def _names_in(step: RecordedStep) -> set[str]:
+    """Return the words of a step's textual arguments, among which are the names of its objects."""
+    texts = (str(value) for value in step.comparison.step.arguments.values() if isinstance(value, str | list))
+    return {word for text in texts for word in NAME.findall(text) if not word.isdigit()}
 
 
 def _summarise(faults: Sequence[NodeFault]) -> Iterator[str]:
     if faults:
         omission = "...; " if len(faults) > STORY_FAULTS_MAX else ""
-        yield f"# {format_count(len(faults), 'fault')}: {omission}{'; '.join(map(str, faults[-STORY_FAULTS_MAX:]))}"
+        yield f"{FAULTS_COMMENT}{omission}{'; '.join(map(str, faults[-STORY_FAULTS_MAX:]))}"
 
 
 def _fold_repeats(calls: Sequence[str]) -> list[str]:
@@ -233,9 +262,9 @@ def _fold_repeats(calls: Sequence[str]) -> list[str]:
 
 def _excerpt(calls: Sequence[str]) -> list[str]:
     lines = [shorten(call, SHOWN_CHARACTERS_MAX) for call in _fold_repeats(calls)]
-    if len(lines) <= STORY_CALLS_MAX + 1:
+    if len(lines) <= STORY_CALLS_MAX + 2:
         return lines
-    return [*lines[:STORY_CALLS_MAX], f"# {len(lines) - STORY_CALLS_MAX} further calls"]
+    return [*lines[:STORY_CALLS_MAX], f"# {format_count(len(lines) - STORY_CALLS_MAX - 1, 'further call')}", lines[-1]]
 
 
 def _as_operation(step: RecordedStep) -> Operation:

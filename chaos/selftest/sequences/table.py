@@ -135,6 +135,13 @@ class Table:
         """Delete all objects, and return what only that reveals."""
         raise NotImplementedError
 
+    def shards(self) -> set[int]:
+        """Return all shards that the operations may use, for the story of a difference. Empty means any."""
+        return set()
+
+    def _shards_of(self, *names: str) -> set[int]:
+        return {self.side.client.txn.shard_of(name.encode()) for name in names}
+
     def use_client(self, client: Client) -> None:
         self.client = self.calls.follow(client, "client")
         self.forget_metadata()

@@ -139,7 +139,7 @@ class Buckets(Table):
         return contents | {"events": self._has_notifications and await self._notifications()}
 
     async def remove(self) -> object:
-        replies = [await reply_of(self.empty(bucket, drops=True)) for bucket in ("main", "other")]
+        replies = {bucket: await reply_of(self.empty(bucket, drops=True)) for bucket in ("main", "other")}
         if self._has_notifications:
             await self._notifications()
             await replies_of([self.client.queue.drop(self._events), self.client.stream.drop(self._events)])
@@ -204,7 +204,11 @@ class Buckets(Table):
     async def list_objects(self, bucket: str, **options: Any) -> object:
         buckets = [entry for entry in await self.client.blob.buckets() if entry.name.startswith(self.prefix)]
         scanned = [entry async for entry in self.client.blob.scan(self.prefix + bucket, **options)]
-        return buckets, scanned, await self.client.blob.list(self.prefix + bucket, **options)
+        return {
+            "buckets": buckets,
+            "scan": scanned,
+            "list": await self.client.blob.list(self.prefix + bucket, **options),
+        }
 
     # -- objects -------------------------------------------------------------------------------------------------------
 
@@ -257,7 +261,7 @@ class Buckets(Table):
         with tempfile.TemporaryDirectory() as folder:
             path = Path(folder, "object")
             entry = await self.client.blob.download_file(self.prefix + bucket, key, path, **options)
-            return entry, await asyncio.to_thread(path.read_bytes)
+            return {"object": entry, "file": await asyncio.to_thread(path.read_bytes)}
 
     @operation(Role.READS, 2, bucket=BUCKETS, key=KEYS, version=VERSION, start=around(BLOCK_BYTES, 1000))
     async def read_range(self, bucket: str, key: str, start: int, **options: Any) -> object:
@@ -329,7 +333,7 @@ class Buckets(Table):
             await reply_of(self.client.blob.execute(BlobOp.COMPLETE_UPLOAD, name, **fields))
 
         self.retries.append((complete_again, None))
-        return result.etag, result.size
+        return {"etag": result.etag, "size": result.size}
 
     @operation(Role.DRAINS, position=recent)
     async def abort_upload(self, position: int) -> None:

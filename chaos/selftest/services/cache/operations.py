@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from types import MappingProxyType
 from typing import Any
 
+from tenfold.chaos.base.report.markup import shorten
 from tenfold.chaos.selftest.sequences.dice import FLAG, Dice, Maybe, expand, payload
 from tenfold.chaos.selftest.sequences.replies import UNLESS_FORGOTTEN, WRONG, Failed, Incomparable
 from tenfold.chaos.selftest.sequences.table import (
@@ -58,6 +59,8 @@ WATCH_ATTEMPTS = 3
 VALUE = payload(2048, 4096)
 TTL = Maybe(lambda dice: None if dice.conditions.has_clock_faults else VALUES["ttl"](dice))
 TAGS = ("red", "blue")
+NAMED_CHARACTERS_MAX = 48
+"""The name of a field becomes a digest if it has over `TEXT_BYTES_MAX` bytes."""
 
 UNAVAILABLE = re.compile(r"\b(CLUSTERDOWN|TRYAGAIN|BUSY)\b")
 READS = MappingProxyType(
@@ -125,6 +128,15 @@ def _tidy(command: RedisCommand, reply: RedisReply) -> RedisReply:
     if isinstance(reply, Exception):
         return _error_text(reply)
     return sorted(reply) if command[0] in UNORDERED and isinstance(reply, list) else reply
+
+
+def _by_command(commands: Sequence[str], replies: Sequence[object]) -> dict[str, object]:
+    """Name each reply after its command, so that a difference shows which one it was."""
+    pairs = enumerate(zip(commands, replies, strict=True), 1)
+    return {
+        f"the reply to command {number} ({shorten(command, NAMED_CHARACTERS_MAX)})": reply
+        for number, (command, reply) in pairs
+    }
 
 
 def _pairs(reply: RedisReply) -> dict[Any, Any]:
@@ -214,7 +226,8 @@ class CacheTable(Table):
             value = _pairs(value)
             fields = self._name(key).encode(), b"FIELDS", len(value), *value
             expiries = map(_expiry, *await self._send((b"HPEXPIRETIME", *fields), (b"HPTTL", *fields)))
-            value = dict(zip(value, zip(value.values(), expiries, strict=False), strict=False))
+            entries = zip(value.items(), expiries, strict=False)
+            value = {field: {"value": content, "expiry": expiry} for (field, content), expiry in entries}
         elif kind == b"stream" and isinstance(value, list):
             value = _pairs(_without_clock_times(value))
             value[b"groups"] = list(map(_pairs, value[b"groups"]))
@@ -235,7 +248,9 @@ class StoredKeys(CacheTable):
             *_, replies = await self._send(*(["WATCH @a"] if watches else []), "MULTI", *commands, "EXEC")
             is_aborted = watches and replies is None
             if not is_aborted:
-                return list(map(_tidy, map(self._words, commands), replies)) if isinstance(replies, list) else replies
+                if not isinstance(replies, list) or len(replies) != len(commands):
+                    return replies
+                return _by_command(commands, list(map(_tidy, map(self._words, commands), replies)))
         raise Failed(f"WATCH aborted the transaction {WATCH_ATTEMPTS} times, although its key had not changed")
 
     @operation(Role.FILLS, 8, commands=_draw_filling)
@@ -250,7 +265,7 @@ class StoredKeys(CacheTable):
     @operation(Role.DRAINS, 0.5, key=KEYS)
     async def delete(self, key: str) -> object:
         existed = await self.cache.delete(self._name(key), db=self.db)
-        return existed, await self.cache.get_many([self._name(key)], db=self.db)
+        return {"delete": existed, "get_many": await self.cache.get_many([self._name(key)], db=self.db)}
 
     @operation(Role.CHANGES, key=KEYS, target=KEYS)
     async def restore(self, key: str, target: str) -> object:
@@ -320,7 +335,7 @@ class DurableKeys(StoredKeys):
     @operation(Role.CHANGES, 6, commands=draw_edits)
     async def edit_large_value(self, commands: list[str]) -> object:
         """Each command has a commit of its own, which writes only the changed records."""
-        return [await self.run(command) for command in commands]
+        return _by_command(commands, [await self.run(command) for command in commands])
 
     @operation(Role.CHANGES, 6, tag=TAGS)
     async def tag_all(self, tag: str) -> object:
@@ -352,7 +367,7 @@ class DurableKeys(StoredKeys):
         self._library = name
         loaded = await self._send((b"FUNCTION", b"LOAD", code))
         await self._send((b"FUNCTION", b"LOAD", b"REPLACE", code))
-        return loaded, await self._send(f"FCALL {name} 1 {key}")
+        return {"FUNCTION LOAD": loaded, "FCALL": await self._send(f"FCALL {name} 1 {key}")}
 
     @operation(Role.CHANGES, key=KEYS, value=VALUE, ttl=TTL, tag=TAGS)
     async def load(self, key: str, value: str, tag: str, **options: Any) -> object:
@@ -385,7 +400,7 @@ class DurableKeys(StoredKeys):
         if await self._send("DEL @by-tag") == [1]:
             return {WRONG: "a key survived its invalidation"}
         await super().remove()
-        return tagged, self._library and await self._send(f"FUNCTION DELETE {self._library}")
+        return tagged | {"FUNCTION DELETE": self._library and await self._send(f"FUNCTION DELETE {self._library}")}
 
 
 NOT_IN_STORE = (

@@ -7,6 +7,7 @@ import asyncio
 from tenfold.chaos.base.situations import Situation
 from tenfold.chaos.nemesis.failover import STEP_TIMEOUT_S
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
+from tenfold.chaos.selftest.scenarios.recorded_calls import MARKER
 from tenfold.chaos.selftest.scenarios.scenario import InBackground, NoOccasion, Scenario, expect
 from tenfold.chaos.selftest.scenarios.steps import (
     SHORT_TIMER_S,
@@ -35,7 +36,7 @@ async def sweep_keys(trial: Trial) -> None:
     kv = trial.client.kv
     tag = "{" + trial.new_name() + "}"
     doomed = [f"{tag}{number:02}" for number in range(KEYS)]
-    kept, marker = f"{tag}kept", f"{tag}marker"
+    kept, marker = f"{tag}kept", tag + MARKER
     expired: list[str] = []
 
     async def have_all_expired() -> bool:

@@ -84,6 +84,9 @@ class Keys(Table):
             return CompareAndDelete(name, await self._version(key, "current"))
         return {"put": Put(name, expand(value)), "delete": Delete(name), "increment": Increment(name, 1)}[kind]
 
+    def shards(self) -> set[int]:
+        return self._shards_of(self._tag)
+
     async def contents(self) -> object:
         return self._ranked([item async for item in self.client.kv.scan(prefix=self._tag)])
 
@@ -146,7 +149,9 @@ class Keys(Table):
     async def get(self, key: str, **options: Any) -> object:
         kv = self.client.kv
         one = await kv.get(self._tag + key, **options)
-        return self._ranked([one, await kv.get_many([self._tag + other for other in KEYS], **options)])
+        return self._ranked(
+            {"get": one, "get_many": await kv.get_many([self._tag + other for other in KEYS], **options)}
+        )
 
     @operation(Role.READS, start=KEYS, limit=Maybe([1, 3]), reverse=FLAG, keys_only=FLAG, consistency=CONSISTENCY)
     async def scan(self, start: str, **options: Any) -> object:
@@ -156,7 +161,10 @@ class Keys(Table):
     @operation(Role.READS, start=KEYS, consistency=CONSISTENCY)
     async def count(self, start: str, **options: Any) -> object:
         kv = self.client.kv
-        return await kv.count(self._tag), await kv.count(start=self._tag + start, end=self._tag + "z", **options)
+        return {
+            "the count of the prefix": await kv.count(self._tag),
+            "the count of the range": await kv.count(start=self._tag + start, end=self._tag + "z", **options),
+        }
 
     @operation(Role.CHANGES, items=(1, 2, 30))
     async def continue_scan(self, items: int) -> object:
@@ -176,10 +184,10 @@ class Keys(Table):
                         self._watch_token = event.token
                         break
                     if event.change != "expire":
-                        changes.append((event.change, event.key, event.value))
+                        changes.append({"change": event.change, "key": event.key, "value": event.value})
         except Compacted:
             raise Incomparable("other clients have filled the change feed") from None
-        return self._written(end), changes
+        return {"version": self._written(end), "changes": changes}
 
 
 class Transactions(QueueTable):

@@ -12,6 +12,7 @@ from functools import partial
 from tenfold.chaos.selftest.checkers import register
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.scenarios import steps
+from tenfold.chaos.selftest.scenarios.recorded_calls import MARKER
 from tenfold.chaos.selftest.scenarios.scenario import NoOccasion, OnFailover, Scenario, Violated, expect
 from tenfold.chaos.selftest.scenarios.steps import ADD_FAILOVERS, ADD_PAUSES, CLOCK_RATIO, TIMING_SLACK_S
 from tenfold.chaos.selftest.scenarios.trial import Trial
@@ -186,7 +187,7 @@ async def _compare_watches(trial: Trial) -> None:
 
     async def read_changes(watch: Watch) -> list[str]:
         """Return the changes so far. Markers follow them, so that a gap shows without waiting for a timeout."""
-        marker = trial.new_name().encode()
+        marker = f"{trial.new_name()} {MARKER}".encode()
         events: list[WatchEvent] = []
 
         async def collect() -> None:

@@ -76,6 +76,9 @@ class Locks(Table):
         for held in self._held:
             held.abandon()
 
+    def shards(self) -> set[int]:
+        return self._shards_of(self._tag)
+
     async def contents(self) -> object:
         counter = await self.client.kv.get(self._tag + "counter")
         return {"locks": self._comparable(await self.client.lock.list(self._tag)), "counter": counter and counter.value}
@@ -84,7 +87,7 @@ class Locks(Table):
         while self._held:
             await self.release(0, resigns=False)
         await self.client.kv.delete(self._tag + "counter")
-        return [await self.force_release(lock) for lock in LOCKS]
+        return {f"the reply to force_release of {lock}": await self.force_release(lock) for lock in LOCKS}
 
     @operation(
         Role.FILLS,
@@ -168,7 +171,9 @@ class Locks(Table):
     async def check(self, lock: str, **options: Any) -> object:
         locks = self.client.lock
         name = self._tag + lock
-        return self._comparable([await locks.check(name), await locks.list(self._tag, start=name, **options)])
+        return self._comparable(
+            {"check": await locks.check(name), "list": await locks.list(self._tag, start=name, **options)}
+        )
 
     @operation(Role.READS, lock=LOCKS)
     async def watch(self, lock: str) -> object:

@@ -6,7 +6,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Sequence
 from types import MappingProxyType
-from typing import Any
+from typing import Any, NamedTuple
 
 from tenfold.chaos.selftest.sequences.dice import FLAG, Maybe, around, count_back, expand, payload, recent
 from tenfold.chaos.selftest.sequences.replies import Incomparable
@@ -20,6 +20,11 @@ TIMERS = (0, 0, LONG_S, 2 * LONG_S)
 BODY = payload(1000, 4096, 65_536)  # SQLite's overflow pages, and the part that `peek` returns
 COUNT = around(10, 100, 260, 1000)  # the batches of a redrive, a receive and a purge
 GROUPS = ("g", "h", "i")
+
+
+class Drained(NamedTuple):
+    message: Message
+    reply_to_ack: bool | str
 
 
 async def advance_shard_time(client: Client, tag: str) -> None:
@@ -76,10 +81,10 @@ class QueueTable(Table):
             "hidden": sorted(hidden, key=lambda one: (one.body, one.group, one.receives, one.source, one.hidden_for)),
         }
 
-    async def _drain(self, queue: str) -> list[tuple[Message, bool | str]]:
-        drained: list[tuple[Message, bool | str]] = []
+    async def _drain(self, queue: str) -> list[Drained]:
+        drained: list[Drained] = []
         while messages := await self.client.queue.receive(queue, count=1000, visibility=LONG_S):
-            drained += zip(messages, await replies_of(map(self.client.queue.ack, messages)), strict=True)
+            drained += map(Drained, messages, await replies_of(map(self.client.queue.ack, messages)))
         return drained
 
 
@@ -104,6 +109,9 @@ class Queues(QueueTable):
         self._ids: dict[int, int] = {}
         self._received: list[Message] = []
 
+    def shards(self) -> set[int]:
+        return self._shards_of(self.prefix + "jobs", self.prefix + "dead")
+
     def _result_key(self, queue: str) -> str:
         return "{" + queue + "}result"
 
@@ -113,9 +121,9 @@ class Queues(QueueTable):
         return queues | {"result": result and result.value}
 
     async def remove(self) -> object:
-        replies = []
+        replies = {}
         for queue in ("jobs", "dead"):
-            replies += [await self.drain(queue), await reply_of(self.drop(queue))]
+            replies[queue] = {"drained": await self.drain(queue), "reply_to_drop": await reply_of(self.drop(queue))}
             await reply_of(self.client.queue.drop("{" + self.prefix + queue + "}~clock"))
         return replies
 
@@ -287,7 +295,8 @@ class PartitionedQueues(QueueTable):
         drained = await self._drain(await self._queue())
         if (await self.client.queue.state(self.prefix + "jobs")).ready:
             raise Incomparable("a receive has passed over a partition that was unavailable")
-        return sorted((message.group, message.body, message.receives, was_held) for message, was_held in drained)
+        rows = sorted((message.group, message.body, message.receives, was_held) for message, was_held in drained)
+        return [dict(zip(("group", "body", "receives", "reply_to_ack"), row, strict=True)) for row in rows]
 
     @operation(Role.DRAINS)
     async def purge(self) -> None:

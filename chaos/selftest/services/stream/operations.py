@@ -106,7 +106,7 @@ class TopicTable(Table):
         return {
             "settings": topics,
             "partitions": partitions,
-            "records": [await self._read_all(partition.partition) for partition in partitions],
+            "records": {f"partition {one.partition}": await self._read_all(one.partition) for one in partitions},
             "offsets": await stream.offsets_and_pending(self.group),
         }
 
@@ -210,7 +210,8 @@ class Topics(TopicTable):
     async def read(self, partition: int, offset: int, **options: Any) -> object:
         partition = await self._existing(partition)
         page = await self.client.stream.read(self.topic, partition, offset, **options)
-        return page, [record.offset async for record in self.client.stream.records(self.topic, partition=partition)]
+        offsets = [record.offset async for record in self.client.stream.records(self.topic, partition=partition)]
+        return {"the page of read": page, "the offsets of all records": offsets}
 
     @operation(Role.READS, 3, partition=PARTITIONS, time=moment)
     async def seek(self, partition: int, time: int) -> object:
@@ -232,7 +233,7 @@ class Topics(TopicTable):
     async def set_offset(self, partition: int, offset: int, metadata: str) -> object:
         fields = {"topic": self.topic, "partition": await self._existing(partition), "data": expand(metadata)}
         result = await self._run_by_name(self.group, kind=StreamOp.OFFSET, offset=offset, **fields)
-        return result, await self.client.stream.offsets(self.group)
+        return {"result": result, "offsets": await self.client.stream.offsets(self.group)}
 
     @operation(Role.CHANGES, 2, member=MEMBERS)
     async def heartbeat(self, member: str) -> object:
@@ -326,7 +327,7 @@ class Producers(TopicTable):
         await self.client.stream.finish_transaction(result.transaction)
         if not stays_behind or producer not in self._producers:
             self._producers[producer] = result.transaction
-        return result.error, result.transaction.epoch
+        return {"error": result.error, "producer_epoch": result.transaction.epoch}
 
     @operation(
         Role.FILLS,
@@ -374,7 +375,7 @@ class Producers(TopicTable):
     @operation(Role.DRAINS, partition=(0, 1), offset=(1, 3, 1000))
     async def trim(self, partition: int, offset: int) -> object:
         result = await self._run_in_partition(partition, kind=StreamOp.TRIM, offset=offset)
-        return result, await self._await_deletion(partition)
+        return {"result": result, "deleted": await self._await_deletion(partition)}
 
     @operation(Role.DRAINS, 2)
     async def trim_all(self) -> object:

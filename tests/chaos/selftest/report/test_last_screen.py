@@ -4,15 +4,21 @@ import re
 from dataclasses import replace
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
+from tenfold.chaos.nemesis.faults.disk import WIPED_NOTE
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
+from tenfold.chaos.selftest.checkers.guarantees import Assessment, GuaranteeResult
 from tenfold.chaos.selftest.checkers.result import Witness
+from tenfold.chaos.selftest.history import CLUSTER, INTERRUPTED, NEMESIS, Event
+from tenfold.chaos.selftest.overlaps import withdraw_overlapping
 from tenfold.chaos.selftest.report.experiment_page import write_experiment_report
+from tenfold.chaos.selftest.report.guarantee_table import guarantee_lines_by_service
 from tenfold.chaos.selftest.report.node_faults import count_faults, describe_preceding_faults
 from tenfold.chaos.selftest.report.summary import format_summary
-from tenfold.chaos.selftest.verdict import check_history
+from tenfold.chaos.selftest.verdict import check_history, claiming_only_exercised
 from tests.chaos.base.report.reports import ReportReader, register_history, step
 
 SECOND = 10**9
@@ -57,7 +63,7 @@ def test_a_loss_names_its_calls_and_only_the_faults_of_nodes_between_them():
     assert (
         "    1. at 3.0 s: put('k', 'b') -> version 2\n"
         "    2. at 9.0 s: final get('k') -> 'a', version 1\n"
-        "    Seen at 9.0 s, after the kill of n1 at 5.5 s, the only node fault since 2.0 s.\n"
+        "    Seen at 9.0 s in shard 1, after the kill of n1 at 5.5 s, the only fault there since 2.0 s.\n"
     ) in screen.partition("kv-durable was violated")[2]
 
 
@@ -115,18 +121,89 @@ def test_every_service_gets_an_explanation_however_many_guarantees_fail():
     check = check_of(KEPT, [*SERVICES[:-1], "redis"]).with_findings(witnesses, ["a question"] * 50, lost=0)
     screen = last_screen(check)
     for service in SERVICES:
-        assert re.search(rf"^  {service}  ", screen, re.MULTILINE)
-        assert re.search(rf"{service}-0 was violated: .*lost x\n(    .*\n)*    .*kill of n1", screen)
-    assert "cache-19" in screen and "lock expiry" in screen and "redis" not in screen
+        assert re.search(
+            rf"{service}-0 was violated: .*lost x\n    1\. .*\n(    .*\n)+    100\. .*\n.*kill of n1", screen
+        )
+    assert "cache-19" in screen and "-1 was violated" not in screen and "redis" not in screen
+
+
+def test_the_stories_of_one_bug_do_not_displace_that_of_another():
+    def witness(guarantee, name):
+        return Witness("differs", (), name, [f"await {name}()"], guarantee=guarantee, program="pass")
+
+    witnesses = [
+        *(witness("kv-fault-transparent", f"kv{number}") for number in range(12)),
+        witness("lock-fair", "lock"),
+    ]
+    details = format_summary(check_of(KEPT).with_findings(witnesses, [], lost=0)).partition("was violated")[0]
+    assert details.index("await kv0()") < details.index("await lock()") < details.index("await kv1()")
+
+
+def on_two_shards(history):
+    """Shard 1 is on n1, whose kill gives it a new leader. Shard 2 is elsewhere, and has one of its own."""
+    history.header.cluster["replicas"] = {"1": ["n1", "n2", "n3"], "2": ["n2", "n3", "n4"]}
+    history.faults += [*step("pause", "n4", 6), *step("resume", "n4", 6.5)]
+    for shard, term, node, seconds in [(1, 1, "n1", 0), (1, 2, "n2", 6), (2, 1, "n4", 0), (2, 2, "n3", 7)]:
+        fields = {"node": node, "shard": shard, "term": term, "occurred_ns": seconds * SECOND}
+        history.cluster_events = [*history.cluster_events, Event(0, 20 * SECOND, CLUSTER, "ok", "led", **fields)]
+    return check_history(history, Path())
+
+
+def test_a_story_has_only_the_faults_and_the_changes_of_leader_of_its_shard():
+    assert (
+        "Seen at 9.0 s in shard 1, after the kill of n1 at 5.5 s, the only fault there since 2.0 s. "
+        "Change of leader: shard 1 from n1 to n2 at 6.0 s.\n"
+    ) in last_screen(on_two_shards(history_of(LOST)))
+
+
+@pytest.mark.parametrize(
+    ("cases", "sentence"),
+    [
+        (
+            [{"since_ns": 0, "seen_ns": 9 * SECOND}, {"since_ns": 0, "seen_ns": SECOND}],
+            "No fault of a node was involved",
+        ),
+        ([{"since_ns": 0, "seen_ns": 9 * SECOND, "needs_no_fault": True}], "No fault was involved"),
+        ([{"since_ns": 0, "seen_ns": 5.6 * SECOND, "shards": {2}}], "until then; 1 had hit only other shards"),
+    ],
+)
+def test_a_story_says_so_if_the_bug_showed_without_a_fault(cases, sentence):
+    witnesses = [Witness("wrong", guarantee="kv-scan", **case) for case in cases]
+    screen = last_screen(on_two_shards(history_of(KEPT)).with_findings(witnesses, [], lost=0))
+    assert sentence in screen and "kill of n1" not in screen
+
+
+def test_rows_that_a_violation_has_left_undecided_share_a_line():
+    held = [Assessment(f"kv-{name}", GuaranteeResult.HELD, 1, "") for name in ("retry-safe", "atomic")]
+    rows = withdraw_overlapping([*held, Assessment("kv-fault-transparent", GuaranteeResult.VIOLATED, 1, "wrong")])
+    _, _, violated, undecided = guarantee_lines_by_service(rows)
+    assert "violated" in violated and undecided.endswith("kv-retry-safe, kv-atomic")
+
+
+def test_the_verdict_counts_the_guarantees_that_the_table_of_services_counts():
+    check = check_of(KEPT)
+    transparent = Assessment("kv-fault-transparent", GuaranteeResult.HELD, 1, "")
+    screen = last_screen(claiming_only_exercised(replace(check, guarantees=[*check.guarantees, transparent])))
+    held, missed = map(int, re.search(r"kv +ok +(\d+) held, (\d+) not exercised", screen).groups())
+    assert f"with {held} of {held + missed} workload guarantees exercised" in screen
+
+
+def test_a_wiped_disk_of_an_interrupted_run_is_not_said_never_to_have_run():
+    history = history_of(KEPT)
+    history.header.options["faults"] = ["disk"]
+    wipe = [msgspec.structs.replace(event, note=WIPED_NOTE) for event in step("kill", "n3", 8)]
+    history.faults += [*wipe, Event(0, 13 * SECOND, NEMESIS, "fail", INTERRUPTED)]
+    summary = format_summary(check_history(history, Path()))
+    assert "1 wiped disk" in summary and "never ran" not in summary
 
 
 @pytest.mark.parametrize(
     ("since_s", "seen_s", "ending"),
     [
-        (1, 2, "before any fault of a node."),
+        (1, 2, "No fault of a node was involved: there had been none until then."),
         (1, 25, "after 2 faults: the kill of n1 at 10.0 s; the pause of n2 at 20.0 s."),
-        (13, 19, "after the kill of n1 at 10.0 s, the only node fault since 10.0 s."),
-        (15, 19, "with no node fault since 15.0 s. The last one before was the kill of n1 at 10.0 s."),
+        (13, 19, "after the kill of n1 at 10.0 s, the only fault since 10.0 s."),
+        (15, 19, "No fault of a node was involved: there had been none since 15.0 s."),
         (None, 25, "The last fault before that was the pause of n2 at 20.0 s."),
     ],
 )

@@ -3,7 +3,7 @@
 import pytest
 
 from tenfold.chaos.selftest.history import PROBE, Recorder, make_header, read_history
-from tenfold.chaos.selftest.scenarios.recorded_calls import CallRecorder
+from tenfold.chaos.selftest.scenarios.recorded_calls import MARKER, CallRecorder
 from tenfold.chaos.selftest.verdict import check_history
 from tenfold.cluster.errors import Code, TenfoldError
 
@@ -43,6 +43,19 @@ async def test_a_violation_comes_with_the_calls_that_show_it(tmp_path):
     (witness,) = check_history(history, path).witnesses()
     shown = [call.f + call.value for call in witness.operations]
     assert shown == ["kv.put('new') returned 7", "kv.get() returned b'old'"]
+
+
+async def test_markers_and_repeated_polls_do_not_crowd_out_the_calls_that_matter(tmp_path):
+    path = tmp_path / "history.jsonl"
+    with Recorder(path, make_header(1, {}, {})) as recorder:
+        kv = Client(recorder, 1).kv
+        await kv.put("probe-1-0-1", "new")
+        for _ in range(20):
+            await kv.get("probe-1-0-1")
+            await kv.put("probe-1-0-1", f"probe-1-0-2 {MARKER}")
+        recorder.record(PROBE, "fail", "kv-durable", trial=1, shard=2, note="probe-1-0-1 was old")
+    (witness,) = check_history(read_history(path), path).witnesses()
+    assert [call.f for call in witness.operations] == ["kv.put", "kv.get", "kv.get"] and witness.shards == {2}
 
 
 async def test_each_item_of_an_iteration_is_a_call_that_shows_no_address(tmp_path):

@@ -6,15 +6,9 @@ from pathlib import Path
 import pytest
 
 from tenfold.chaos.selftest.history import SEQUENCE, Event, HistoryError, Recorder, make_header, parse_history
+from tenfold.chaos.selftest.sequences.differences import find_difference
 from tenfold.chaos.selftest.sequences.findings import check_sequences
-from tenfold.chaos.selftest.sequences.replies import (
-    UNLESS_FORGOTTEN,
-    WRONG,
-    DataLost,
-    find_difference,
-    refusal_or_raise,
-    to_json,
-)
+from tenfold.chaos.selftest.sequences.replies import UNLESS_FORGOTTEN, WRONG, DataLost, refusal_or_raise, to_json
 from tenfold.chaos.selftest.sequences.steps import CONTENTS, RETRY, TOO_OLD, Comparison, Program, Step
 from tenfold.chaos.selftest.sequences.story import FailedSequence, NodeFault, RecordedStep
 from tenfold.chaos.selftest.service import transparency_of
@@ -74,10 +68,10 @@ def test_every_sequence_that_differs_is_reported_also_from_a_history_without_cal
     first, second = check.witnesses()
     assert check.result.verdict == "violation" and "kv-2" in first.text and "kv-1" in second.text
     assert first.story[0].startswith("# increment()")
-    assert first.story[-2:] == ["# on the cluster, a[0] was 0", "# without faults, a[0] was 3"]
+    assert "a was [0], but [3] without faults" in first.text
 
 
-def test_a_story_has_the_retried_call_the_faults_since_and_both_replies():
+def test_a_story_has_the_retried_call_and_the_faults_since():
     send = "await client.queue.send('q', b'x', dedup_id='a')"
     program = Program([], [[send], *[["await client.queue.receive('q')"]] * 40, ["await other()", send]])
     steps = []
@@ -90,11 +84,10 @@ def test_a_story_has_the_retried_call_the_faults_since_and_both_replies():
     assert witness.story == [
         f"{send}  # send at 1.0 s: 1",
         "# 40 further steps: receive",
-        "# 1 fault: kill n2 at 7.0 s",
+        "# faults: kill n2 at 7.0 s",
         f"{send}  # retry at 42.0 s",
-        "# on the cluster, the reply was 2",
-        "# without faults, the reply was 1",
     ]
+    assert "the reply was 2, but 1 without faults" in witness.text
     assert witness.program.count("queue.receive") == 40 and witness.program.count("# fault: ") == 1
 
 
@@ -122,6 +115,34 @@ def test_a_malformed_step_is_refused_with_its_line():
 def test_a_cache_may_forget_but_returns_no_overwritten_or_deleted_value(twin, cluster, differs):
     assert bool(find_difference({UNLESS_FORGOTTEN: twin}, {UNLESS_FORGOTTEN: cluster})) == differs
     assert find_difference({"durable": twin}, {"durable": cluster})
+
+
+A, B, C = ({"body": body, "receives": 1} for body in "abc")
+ENTRIES = [[f"{number}-0", ["n", "1"]] for number in range(40)]
+
+
+@pytest.mark.parametrize(
+    ("twin", "cluster", "description"),
+    [
+        (
+            {"jobs": {"ready": [A, B]}},
+            {"jobs": {"ready": [A, B | {"receives": 2}]}},
+            'jobs.ready, the item with the body "b", receives was 2, but 1 without faults',
+        ),
+        ([A, B, C], [A, C], 'the reply had 2 items, but 3 without faults; it lacked {"body":"b","receives":1}'),
+        (["a"], ["a", "a", "b"], 'the reply had 3 items, but 1 without faults; it also had "a" and 1 more'),
+        ([1, 2, 3], [1, 3, 2], "the reply had the same 3 items in another order: item 2 was 3, but 2 without faults"),
+        (
+            {"XREAD": [["s", ENTRIES]]},
+            {"XREAD": [["s", [["3-1", ["n", "1"]], *ENTRIES[1:]]]]},
+            'XREAD, item 2 of 2, item 1 of 40 was ["3-1",["n","1"]], but ["0-0",["n","1"]] without faults',
+        ),
+        ({"a": 1}, {}, "a was absent, but 1 without faults"),
+        ({WRONG: "lost"}, {WRONG: "lost"}, "lost, also without faults"),
+    ],
+)
+def test_a_difference_is_described_by_names_and_not_by_shifted_positions(twin, cluster, description):
+    assert find_difference(twin, cluster) == description
 
 
 def test_long_values_that_differ_in_their_last_byte_stay_different():

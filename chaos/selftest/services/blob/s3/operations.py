@@ -123,7 +123,8 @@ class S3Objects(AwsTable):
     async def protect(self, acl: str, hold: str, **target: str) -> object:
         before = await self.call("get_object_acl", **target), await self.call("get_object_tagging", **target)
         await self.call("put_object_acl", ACL=acl, **target)
-        return before, await reply_of(self.call("put_object_legal_hold", LegalHold={"Status": hold}, **target))
+        reply = await reply_of(self.call("put_object_legal_hold", LegalHold={"Status": hold}, **target))
+        return {"before": before, "put_object_legal_hold": reply}
 
     @operation(Role.FILLS, 3, key=KEYS, data=DATA, completes=(False, True))
     async def upload(self, key: str, data: str, completes: bool) -> object:

@@ -145,7 +145,8 @@ class KafkaTopics(TopicTable):
 
         async def produce() -> object:
             response = await self._call_leader(PRODUCE, acks=-1, timeout=TIMEOUT, topic_data=data)
-            return error_codes(response), response.responses[0].partition_responses[0].base_offset
+            base_offset = response.responses[0].partition_responses[0].base_offset
+            return {"error_codes": error_codes(response), "base_offset": base_offset}
 
         del self.retries[: 1 - REMEMBERED_BATCHES]
         return await self.idempotent(produce)
@@ -155,7 +156,8 @@ class KafkaTopics(TopicTable):
         topics = self._partition(fetch_offset=offset, partition_max_bytes=MIB)
         (part,) = (await self._call_leader(FETCH, topics=topics, **fields)).responses[0].partitions
         records = [record for batch in split(part.records or b"") for record in unpack(batch)]
-        return part.error_code, part.log_start_offset, part.high_watermark, records
+        fields = {name: getattr(part, name) for name in ("error_code", "log_start_offset", "high_watermark")}
+        return fields | {"records": records}
 
     @operation(Role.READS, 2, time_ms=lambda dice: dice.choice((*SPECIAL_TIMES, 1000 * moment(dice))))
     async def list_offsets(self, time_ms: int) -> object:
@@ -164,7 +166,7 @@ class KafkaTopics(TopicTable):
     @operation(Role.DRAINS, 2, offset=(-1, -1, 1, 3))
     async def delete_records(self, offset: int) -> object:
         response = await self._call_leader(DELETE_RECORDS, timeout=TIMEOUT, topics=self._partition(offset=offset))
-        return response, await self._await_deletion(0)
+        return {"response": response, "deleted": await self._await_deletion(0)}
 
     @operation(Role.CHANGES, config=CONFIGS, is_reset=FLAG)
     async def alter_config(self, config: list[str], is_reset: bool = False) -> object:
@@ -189,13 +191,14 @@ class KafkaTopics(TopicTable):
         synced = await self._call_coordinator(SYNC_GROUP, assignments=assignments)
         if synced.error_code:
             raise Failed(f"the rebalance ended with {synced.error_code.name}")  # A failover can interrupt it.
-        return is_newer, synced
+        return {"is_newer": is_newer, "synced": synced}
 
     @operation(Role.DRAINS, deletes_group=FLAG)
     async def leave(self, deletes_group: bool = False) -> object:
         left = self._member and await self._call_coordinator(LEAVE_GROUP)
         self._member = {}
-        return left, deletes_group and await self._call_coordinator(DELETE_GROUPS, groups_names=[self.group])
+        deleted = deletes_group and await self._call_coordinator(DELETE_GROUPS, groups_names=[self.group])
+        return {"left": left, "deleted": deleted}
 
 
 TABLES = (KafkaTopics,)

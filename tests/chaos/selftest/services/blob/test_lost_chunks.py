@@ -5,7 +5,8 @@ from types import SimpleNamespace
 import pytest
 
 from tenfold.chaos.selftest.sequences.dice import Conditions
-from tenfold.chaos.selftest.sequences.replies import DataLost, find_difference
+from tenfold.chaos.selftest.sequences.differences import find_difference
+from tenfold.chaos.selftest.sequences.replies import DataLost
 from tenfold.chaos.selftest.sequences.table import Side
 from tenfold.chaos.selftest.services.blob.operations import Buckets
 from tenfold.client.blob.bodies import single_block

@@ -1,0 +1,106 @@
+"""Chooses which violations to tell, and finds the faults and the changes of leader that may have caused each.
+
+A *case* is a violation with its surroundings. Its *window* lasts from when the data was last known to be right until
+the violation was seen. One bug usually shows many times, and the case with the fewest faults in its window says the
+most about the cause.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from itertools import chain, zip_longest
+from typing import NamedTuple, TypeVar
+
+from tenfold.chaos.selftest.checkers.disturbances import LeaderChange
+from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
+from tenfold.chaos.selftest.checkers.result import CheckResult, Witness
+from tenfold.chaos.selftest.history import Operation
+from tenfold.chaos.selftest.report.node_faults import faults_between, of_nodes
+from tenfold.chaos.selftest.report.services import service_of
+
+T = TypeVar("T")
+
+COMPARED_WITNESSES_MAX = 200
+SERVICES_WITH_FILES = ("blob",)
+"""Their data is also in files on any node, which a fault can hit without touching a shard."""
+
+
+class Case(NamedTuple):
+    witness: Witness
+    calls: Sequence[Operation]
+    """In the order in which they ended."""
+    shards: frozenset[int]
+    """Empty if they are unknown."""
+    since_ns: int | None
+    seen_ns: int | None
+    faults: Sequence[FaultPeriod]
+    """Those of the whole run that touched the shards, or the lock holders that made the calls."""
+    other_faults: Sequence[FaultPeriod]
+    """Those of nodes within the window that touched only other shards."""
+    leader_changes: Sequence[LeaderChange]
+    """Those within the window."""
+
+    @property
+    def has_open_end(self) -> bool:
+        """Whether it has only one call. What contradicts that, such as an expiry, may have come at any later time."""
+        return self.witness.seen_ns is None and len(self.calls) == 1
+
+    @property
+    def suspected_faults(self) -> int:
+        """The number of faults of nodes that may have caused it."""
+        if self.witness.needs_no_fault:
+            return 0
+        if self.seen_ns is None or self.has_open_end:
+            return len(of_nodes(self.faults))
+        return len(faults_between(of_nodes(self.faults), self.since_ns or 0, self.seen_ns))
+
+
+def find_case(witness: Witness, check: CheckResult) -> Case:
+    calls = sorted({call.invoked: call for call in witness.operations}.values(), key=ended_ns)
+    since_ns = min((call.invoked_ns for call in calls), default=None) if witness.since_ns is None else witness.since_ns
+    seen_ns = max(map(ended_ns, calls), default=None) if witness.seen_ns is None else witness.seen_ns
+    shards = _shards_of(witness)
+    disturbances = check.disturbances
+    faults: list[FaultPeriod] = []
+    others: list[FaultPeriod] = []
+    for fault in check.faults:
+        if not fault.step.effects:
+            faults += [fault] if fault.target in witness.workers else []
+        elif disturbances is None or disturbances.has_touched(fault, shards):
+            faults.append(fault)
+        else:
+            others.append(fault)
+    if since_ns is None or seen_ns is None:
+        return Case(witness, calls, shards, since_ns, seen_ns, faults, (), ())
+    changes = disturbances.leader_changes(shards, since_ns, seen_ns) if disturbances else ()
+    return Case(witness, calls, shards, since_ns, seen_ns, faults, faults_between(others, since_ns, seen_ns), changes)
+
+
+def clearest_case(witnesses: Sequence[Witness], check: CheckResult) -> Case:
+    """Return the case that shows the cause best. Among equals, that is the checker's first."""
+    return min((find_case(witness, check) for witness in witnesses[:COMPARED_WITNESSES_MAX]), key=obscurity)
+
+
+def obscurity(case: Case) -> tuple[int, bool, int]:
+    """Rank a case: one with named holders first, then one with any calls, then one with few faults."""
+    return -len(set(case.witness.senders.values())), not (case.calls or case.witness.story), case.suspected_faults
+
+
+def by_turns(items: Iterable[T], guarantee_of: Callable[[T], str]) -> list[T]:
+    """Reorder the items so that every service has its first one before any has its second."""
+    by_service: dict[str, list[T]] = {}
+    for item in items:
+        by_service.setdefault(service_of(guarantee_of(item)), []).append(item)
+    return [item for item in chain.from_iterable(zip_longest(*by_service.values())) if item is not None]
+
+
+def ended_ns(call: Operation) -> int:
+    return call.completed_ns or call.invoked_ns
+
+
+def _shards_of(witness: Witness) -> frozenset[int]:
+    if service_of(witness.guarantee) in SERVICES_WITH_FILES:
+        return frozenset()
+    calls = [call for call in witness.operations if call.process]  # A change feed has no process, and no shard.
+    is_known = all(call.shard for call in calls)
+    return witness.shards or frozenset(call.shard for call in calls if call.shard and is_known)
