@@ -80,6 +80,10 @@ class Witness(NamedTuple):
     """The shards that it concerns. By default, those of the operations, or any if one of them has none."""
     needs_no_fault: bool = False
     """Whether a node without any fault has shown it too."""
+    is_scripted: bool = False
+    """Whether a scenario or a sequence found it. These know the right reply, whereas a checker sees a contradiction."""
+    has_fresh_data: bool = False
+    """Whether all its data was created after `since_ns`, so that no earlier fault can have hit it."""
 
     def with_prefix(self, prefix: str) -> Witness:
         return self._replace(text=f"{prefix}: {self.text}")

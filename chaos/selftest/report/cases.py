@@ -1,8 +1,8 @@
 """Chooses which violations to tell, and finds the faults and the changes of leader that may have caused each.
 
 A *case* is a violation with its surroundings. Its *window* lasts from when the data was last known to be right until
-the violation was seen. One bug usually shows many times, and the case with the fewest faults in its window says the
-most about the cause.
+the violation was seen. One bug usually shows many times, and the case that the fewest faults could have caused says
+the most about it.
 """
 
 from __future__ import annotations
@@ -47,12 +47,13 @@ class Case(NamedTuple):
 
     @property
     def suspected_faults(self) -> int:
-        """The number of faults of nodes that may have caused it."""
+        """The number of faults of nodes that may have caused it. One before the window may have hit older data."""
         if self.witness.needs_no_fault:
             return 0
         if self.seen_ns is None or self.has_open_end:
             return len(of_nodes(self.faults))
-        return len(faults_between(of_nodes(self.faults), self.since_ns or 0, self.seen_ns))
+        since_ns = (self.since_ns or 0) if self.witness.has_fresh_data else 0
+        return len(faults_between(of_nodes(self.faults), since_ns, self.seen_ns))
 
 
 def find_case(witness: Witness, check: CheckResult) -> Case:
@@ -78,10 +79,10 @@ def find_case(witness: Witness, check: CheckResult) -> Case:
 
 def clearest_case(witnesses: Sequence[Witness], check: CheckResult) -> Case:
     """Return the case that shows the cause best. Among equals, that is the checker's first."""
-    return min((find_case(witness, check) for witness in witnesses[:COMPARED_WITNESSES_MAX]), key=obscurity)
+    return min((find_case(witness, check) for witness in witnesses[:COMPARED_WITNESSES_MAX]), key=_obscurity)
 
 
-def obscurity(case: Case) -> tuple[int, bool, int]:
+def _obscurity(case: Case) -> tuple[int, bool, int]:
     """Rank a case: one with named holders first, then one with any calls, then one with few faults."""
     return -len(set(case.witness.senders.values())), not (case.calls or case.witness.story), case.suspected_faults
 

@@ -10,6 +10,7 @@ import re
 import shlex
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from operator import attrgetter
 from pathlib import Path
 
@@ -95,7 +96,7 @@ def write_experiment_report(path: Path, history: History, check: CheckResult, ti
         guarantees_section(check.guarantees),
         timeline_section(history, check.timeline),
         lost_writes_section(page, check.lost_writes, node_faults),
-        _violations_section(page, check, witnesses, situation_events(history)),
+        _violations_section(page, replace(check, faults=faults), witnesses, situation_events(history)),
         recoveries if may_blame_recovery else None,
         *check.page_sections(page),
         section(

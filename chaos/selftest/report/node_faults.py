@@ -55,11 +55,18 @@ def describe_moment(faults: Sequence[FaultPeriod], time_ns: int) -> str:
 
 
 def describe_preceding_faults(
-    faults: Sequence[FaultPeriod], since_ns: int | None, seen_ns: int | None, place: str = "", others: int = 0
+    faults: Sequence[FaultPeriod],
+    since_ns: int | None,
+    seen_ns: int | None,
+    *,
+    place: str = "",
+    others: int = 0,
+    has_fresh_data: bool = False,
 ) -> str:
     """Return sentences on the faults between the start of a violation's evidence and its observation.
 
     With a `place`, such as `shard 2`, the `faults` are those that touched it, and `others` counts those that did not.
+    `has_fresh_data` rules out the faults before `since_ns`.
     """
     if seen_ns is None:
         return f"The faults of the run were {_list(faults)}." if faults else "No fault of a node was recorded."
@@ -77,7 +84,9 @@ def describe_preceding_faults(
     period = f"since {_time(since_ns)}" if earlier and since_ns is not None else "until then"
     if others:
         return f"{seen}, which no fault had touched {period}; {others} had hit only other shards."
-    return f"{seen}. No fault of a node was involved: there had been none{there} {period}."
+    if earlier and not has_fresh_data:
+        return f"{seen}, with no fault{there} {period}. The data may be older than {_list(earlier[-1:])}."
+    return f"{seen}. No fault of a node was involved: none had {'touched it' if place else 'occurred'} {period}."
 
 
 def describe_surrounding_faults(faults: Sequence[FaultPeriod], time_ns: int) -> str:

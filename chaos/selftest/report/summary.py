@@ -46,9 +46,9 @@ from tenfold.chaos.selftest.report.services import (
 )
 from tenfold.chaos.selftest.report.timeline_table import timeline_lines, timeline_markdown
 from tenfold.chaos.selftest.report.violations import (
+    count_wanted_lines,
     explain_violations,
     explanation_lines,
-    lines_for_every_service,
     number_steps,
 )
 from tenfold.cluster.renamed import standard_fault_name
@@ -97,7 +97,7 @@ def _last_screen(check: CheckResult, figures: Mapping[str, object], lines_max: i
     lines = _paragraphs(services, waits, map(one_line, [*_figure_lines(figures.items()), *remarks]))
     explanations = explain_violations(check)
     # If many services have a violation, their explanations push the rest off the screen.
-    free_lines = max(min(lines_for_every_service(explanations), lines_max - 1), lines_max - len(lines) - 1)
+    free_lines = max(min(count_wanted_lines(explanations), lines_max - 1), lines_max - len(lines) - 1)
     return [*lines, *_paragraphs(explanation_lines(explanations, free_lines))]
 
 

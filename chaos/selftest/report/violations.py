@@ -14,7 +14,7 @@ from tenfold.chaos.base.report.clock import counting_from, shown_s
 from tenfold.chaos.base.report.markup import format_count, shorten
 from tenfold.chaos.selftest.checkers.guarantees import GuaranteeResult
 from tenfold.chaos.selftest.checkers.result import CheckResult, Witness, one_line
-from tenfold.chaos.selftest.report.cases import Case, by_turns, clearest_case, ended_ns, obscurity
+from tenfold.chaos.selftest.report.cases import Case, by_turns, clearest_case, ended_ns
 from tenfold.chaos.selftest.report.node_faults import (
     describe_moment,
     describe_preceding_faults,
@@ -27,6 +27,7 @@ from tenfold.chaos.selftest.sequences.story import FAULTS_COMMENT
 SEEN_AT = re.compile(r" \(seen at [\d.]+ s\)$|, seen at [\d.]+ s(?=\)$)")
 """The end of many violations' texts, which the sentence on the faults would repeat."""
 TEXT_CHARACTERS_MAX = 700
+BRIEF_CHARACTERS_MAX = 400
 STEP_CHARACTERS_MAX = 300
 STEPS_MIN = 4
 """Fewer lines seldom show how the data was stored, what happened to it, and the call that found it wrong."""
@@ -47,35 +48,49 @@ class Explanation(NamedTuple):
 
 
 def explain_violations(check: CheckResult) -> list[Explanation]:
-    """Return an explanation for each violated guarantee. Within a service, losses of data come first."""
+    """Return an explanation for each violated guarantee. A service begins with its losses, and then its scenarios."""
     losses_first = sorted(_explain_run(check), key=lambda entry: not entry.guarantee.endswith("-durable"))
     return by_turns(losses_first, lambda explanation: explanation.guarantee)
 
 
-def lines_for_every_service(explanations: Sequence[Explanation]) -> int:
-    """Return how many lines it takes to explain one violation of each service, and to name the others."""
+def count_wanted_lines(explanations: Sequence[Explanation]) -> int:
+    """Return how many lines it takes to explain one violation of each service, and to state each of the others."""
     firsts = explanations[: _count_services(explanations)]
-    return sum(explanation.lines_wanted for explanation in firsts) + (len(explanations) > len(firsts))
+    return sum(explanation.lines_wanted for explanation in firsts) + len(explanations) - len(firsts)
 
 
 def explanation_lines(explanations: Sequence[Explanation], lines_max: int) -> list[str]:
-    """Fit the explanations into `lines_max` lines. A service's second one takes no line from any first one."""
+    """Fit the explanations into `lines_max` lines.
+
+    The lines go to each service's first explanation, then to one sentence for each of the others, then to the further
+    steps of the first ones, and then to whole further explanations.
+    """
     count = min(_count_services(explanations), (lines_max - 1) // LINES_MIN)
-    spare_lines = lines_max - LINES_MIN * count - (len(explanations) > count)
-    step_counts = _share_lines(spare_lines, [len(explanation.steps) for explanation in explanations[:count]])
+    firsts, others = explanations[:count], explanations[count:]
+    lines_for_others = min(len(others), max(1, lines_max - sum(first.lines_wanted for first in firsts)))
+    spare_lines = lines_max - LINES_MIN * count - lines_for_others
+    step_counts = _share_lines(spare_lines, [len(first.steps) for first in firsts])
     spare_lines -= sum(step_counts)
-    for explanation in explanations[count:]:
-        if explanation.lines_wanted > spare_lines:
+    for other in others:
+        if other.lines_wanted - 1 > spare_lines:  # It has a line for its sentence already.
             break
-        step_counts.append(min(len(explanation.steps), spare_lines - LINES_MIN))
-        spare_lines -= LINES_MIN + step_counts[-1]
+        step_counts.append(min(len(other.steps), spare_lines - 1))
+        spare_lines -= step_counts[-1] + 1
     lines = []
     for explanation, step_count in zip(explanations, step_counts, strict=False):
         steps = _abridge(explanation.steps, step_count)
         lines += [explanation.sentence, *(f"  {line}" for line in (*steps, explanation.faults))]
-    if others := explanations[len(step_counts) :]:
-        lines.append(f"Also violated: {', '.join(dict.fromkeys(other.guarantee for other in others))}.")
+    lines += _state_briefly(explanations[len(step_counts) :], lines_max - len(lines))
     return list(map(one_line, lines))
+
+
+def _state_briefly(explanations: Sequence[Explanation], lines_max: int) -> list[str]:
+    """Return the sentence of each. If that takes too many lines, the last one only names the remaining guarantees."""
+    count = len(explanations) if len(explanations) <= lines_max else lines_max - 1
+    lines = [shorten(explanation.sentence, BRIEF_CHARACTERS_MAX) for explanation in explanations[:count]]
+    if rest := explanations[count:]:
+        lines.append(f"Also violated: {', '.join(dict.fromkeys(other.guarantee for other in rest))}.")
+    return lines
 
 
 def number_steps(witness: Witness) -> list[str]:
@@ -117,7 +132,7 @@ def _explain_run(check: CheckResult) -> Iterator[Explanation]:
             violated = (row.name for row in check.guarantees if row.result is GuaranteeResult.VIOLATED)
             by_guarantee[next(violated, "")] = [Witness(check.violations[0])]
         cases = {name: clearest_case(witnesses, check) for name, witnesses in by_guarantee.items()}
-        ranked = sorted(cases, key=lambda name: obscurity(cases[name]))
+        ranked = sorted(cases, key=lambda name: (not cases[name].witness.is_scripted, cases[name].suspected_faults))
         explanations = [_explain(name, cases[name], len(by_guarantee[name])) for name in ranked]
     yield from explanations
 
@@ -135,11 +150,11 @@ def _explain(guarantee: str, case: Case, case_count: int) -> Explanation:
         guarantee,
         f"{guarantee or 'A guarantee'} was violated{others}: {text}",
         [shorten(step, STEP_CHARACTERS_MAX) for step in number_steps(witness._replace(story=steps))],
-        describe_surroundings(case),
+        _describe_surroundings(case),
     )
 
 
-def describe_surroundings(case: Case) -> str:
+def _describe_surroundings(case: Case) -> str:
     """Return sentences on the faults and the changes of leader that touched the shards of a case in its window."""
     if case.witness.needs_no_fault:
         return "No fault was involved: a node that had none gave the same reply."
@@ -148,7 +163,12 @@ def describe_surroundings(case: Case) -> str:
     place = f"{'shards' if len(case.shards) > 1 else 'shard'} {', '.join(map(str, sorted(case.shards)))}"
     sentences = [
         describe_preceding_faults(
-            case.faults, case.since_ns, case.seen_ns, place if case.shards else "", len(case.other_faults)
+            case.faults,
+            case.since_ns,
+            case.seen_ns,
+            place=place if case.shards else "",
+            others=len(case.other_faults),
+            has_fresh_data=case.witness.has_fresh_data,
         )
     ]
     if changes := case.leader_changes:

@@ -109,7 +109,13 @@ def _trial_witness(failure: Event, history: History) -> Witness:
     text = f"{failure.note} (seen at {shown_s(failure.time):.2f} s)"
     shards = frozenset([failure.shard] if failure.shard else [])
     return Witness(
-        text, calls_before(failure, history.probes), guarantee=failure.f, seen_ns=failure.time, shards=shards
+        text,
+        calls_before(failure, history.probes),
+        guarantee=failure.f,
+        seen_ns=failure.time,
+        shards=shards,
+        is_scripted=True,
+        has_fresh_data=True,
     )
 
 
@@ -138,7 +144,7 @@ def _journey_witness(failure: Event) -> Witness:
     if cuts_ns := _result_of(failure, list[int]):
         later = f" and {format_count(len(cuts_ns) - 1, 'time')} later" if len(cuts_ns) > 1 else ""
         text += f"; the experiment broke this client's connections at {shown_s(cuts_ns[0]):.1f} s{later}"
-    return Witness(text, guarantee=failure.f, since_ns=failure.occurred_ns or 0, seen_ns=failure.time)
+    return Witness(text, guarantee=failure.f, since_ns=failure.occurred_ns or 0, seen_ns=failure.time, is_scripted=True)
 
 
 def _result_of(event: Event, kind: type[R]) -> R:

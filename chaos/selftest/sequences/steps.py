@@ -16,6 +16,8 @@ RETRY = "retry"
 """The operation of every table that repeats earlier writes, which must not take effect again."""
 TOO_OLD = "the sequence was too old"
 """The note of the step at which a sequence was dropped for its age."""
+NAME_PREFIX = "seq-"
+"""The names of all objects of sequences contain this."""
 
 
 class Loss(StrEnum):

@@ -21,7 +21,7 @@ from tenfold.chaos.selftest.history import Event, History, Operation
 from tenfold.chaos.selftest.sequences.differences import find_difference
 from tenfold.chaos.selftest.sequences.python_source import KEPT_BYTES
 from tenfold.chaos.selftest.sequences.replies import SHOWN_CHARACTERS_MAX, locate_difference, show
-from tenfold.chaos.selftest.sequences.steps import CONTENTS, RETRY, Comparison, Loss
+from tenfold.chaos.selftest.sequences.steps import CONTENTS, NAME_PREFIX, RETRY, Comparison, Loss
 
 EARLIER_STEPS_MAX = 3
 STORY_CALLS_MAX = 2
@@ -112,6 +112,8 @@ class FailedSequence:
             program="\n".join(self._program()),
             shards=frozenset(last.comparison.shards),
             needs_no_fault=is_twin_wrong,
+            is_scripted=True,
+            has_fresh_data=self._earliest_cause() == 0,
         )
 
     def _subject(self) -> str:
@@ -160,7 +162,7 @@ class FailedSequence:
         return round(zero_ns + 1e9 * self._steps[index].comparison.step.at_s)
 
     def _related_steps(self) -> list[int]:
-        """Choose the retried write, or else the writes that mention what differs, and among those the latest."""
+        """Choose the retried write, or else the latest writes of the same objects, preferably with what differs."""
         earlier = range(len(self._steps) - 1)
         if (original := self._original()) is not None and original in earlier:
             return [original]
@@ -175,6 +177,8 @@ class FailedSequence:
             return was_accepted, mentions, not names.isdisjoint(_names_in(self._steps[index]))
 
         writes = [index for index in earlier if self._calls[index] and self._steps[index].operation != RETRY]
+        if self._last.operation != CONTENTS and (objects := _objects_in(self._calls[-1])):
+            writes = [index for index in writes if _may_use_any(self._calls[index], objects)]
         writes.sort(key=relevance)
         return sorted(writes[-EARLIER_STEPS_MAX:])
 
@@ -238,6 +242,17 @@ class FailedSequence:
     def _loss_of(self, step: RecordedStep) -> str:
         loss = step.comparison.step.loss
         return "" if loss is Loss.NONE else f" [first reply {loss}]"
+
+
+def _objects_in(calls: Sequence[str]) -> set[str]:
+    """Return the names of the sequence's keys, locks, queues and so on that the calls spell out."""
+    return {text for call in calls for text in QUOTED.findall(call) if NAME_PREFIX in text}
+
+
+def _may_use_any(calls: Sequence[str], objects: Collection[str]) -> bool:
+    """A call that names no object, such as an acknowledgement, may use any. A name may be the prefix of a scan."""
+    own = _objects_in(calls)
+    return not own or any(first.startswith(second) or second.startswith(first) for first in own for second in objects)
 
 
 def _names_in(step: RecordedStep) -> set[str]:

@@ -19,6 +19,7 @@ from tenfold.chaos.selftest.sequences.call_log import CallLog
 from tenfold.chaos.selftest.sequences.dice import Conditions, Maybe, Source, count_back
 from tenfold.chaos.selftest.sequences.lost_replies import LostReplies
 from tenfold.chaos.selftest.sequences.replies import Normaliser, refusal_or_raise, to_json
+from tenfold.chaos.selftest.sequences.steps import NAME_PREFIX
 from tenfold.client.client import Client
 from tenfold.cluster.errors import TenfoldError
 
@@ -109,7 +110,7 @@ class Table:
         self.number = number
         self.shared = shared
         """The result of `prepare`."""
-        self.prefix = f"seq-{self.name}-{number}-"
+        self.prefix = f"{NAME_PREFIX}{self.name}-{number}-"
         self.calls = CallLog(is_enabled=not side.is_twin)
         self.client = self.calls.follow(side.client, "client")
         """The client of the current step. A step that loses its reply has one of its own."""

@@ -163,6 +163,7 @@ def test_a_story_has_only_the_faults_and_the_changes_of_leader_of_its_shard():
             [{"since_ns": 0, "seen_ns": 9 * SECOND}, {"since_ns": 0, "seen_ns": SECOND}],
             "No fault of a node was involved",
         ),
+        ([{"since_ns": 30 * SECOND, "seen_ns": 31 * SECOND, "has_fresh_data": True}], "none had occurred since 30.0 s"),
         ([{"since_ns": 0, "seen_ns": 9 * SECOND, "needs_no_fault": True}], "No fault was involved"),
         ([{"since_ns": 0, "seen_ns": 5.6 * SECOND, "shards": {2}}], "until then; 1 had hit only other shards"),
     ],
@@ -200,10 +201,10 @@ def test_a_wiped_disk_of_an_interrupted_run_is_not_said_never_to_have_run():
 @pytest.mark.parametrize(
     ("since_s", "seen_s", "ending"),
     [
-        (1, 2, "No fault of a node was involved: there had been none until then."),
+        (1, 2, "No fault of a node was involved: none had occurred until then."),
         (1, 25, "after 2 faults: the kill of n1 at 10.0 s; the pause of n2 at 20.0 s."),
         (13, 19, "after the kill of n1 at 10.0 s, the only fault since 10.0 s."),
-        (15, 19, "No fault of a node was involved: there had been none since 15.0 s."),
+        (15, 19, "with no fault since 15.0 s. The data may be older than the kill of n1 at 10.0 s."),
         (None, 25, "The last fault before that was the pause of n2 at 20.0 s."),
     ],
 )

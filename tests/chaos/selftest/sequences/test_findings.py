@@ -91,6 +91,14 @@ def test_a_story_has_the_retried_call_and_the_faults_since():
     assert witness.program.count("queue.receive") == 40 and witness.program.count("# fault: ") == 1
 
 
+def test_a_story_leaves_out_the_writes_of_other_objects():
+    calls = [[f"await client.kv.{call}"] for call in ("put('seq-a', '1')", "put('seq-b', '2')", "get('seq-a')")]
+    differing = Comparison("kv", 1, Step("get"), 0, "1", None, Program([], calls), shards=[2])
+    history = history_of(step("put", 0), step("put", 0), step("get", 0, result=differing))
+    (witness,) = check_sequences(history, transparency_of(["kv"])).violations
+    assert [line.partition("  #")[0] for line in witness.story] == [*calls[0], *calls[2]] and witness.shards == {2}
+
+
 def test_require_all_leaves_transparency_out():
     rows = check_sequences(history_of(step("put", 0)), transparency_of(["kv"])).rows
     assert not unmet_requirements(rows, ["all", "cluster"]) and unmet_requirements(rows, ["transparent"])
