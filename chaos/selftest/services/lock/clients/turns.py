@@ -210,7 +210,8 @@ class Turn:
 
     @property
     def _long_pause_s(self) -> float:
-        return min(self._ttl_ms / 1000, PAUSE_S_MAX)
+        ttl_s: float = self._ttl_ms / 1000
+        return min(ttl_s, PAUSE_S_MAX)
 
     def _decide(self, probability: float) -> bool:
         """Return True with this probability."""
