@@ -23,6 +23,8 @@ T = TypeVar("T")
 COMPARED_WITNESSES_MAX = 200
 SERVICES_WITH_FILES = ("blob",)
 """Their data is also in files on any node, which a fault can hit without touching a shard."""
+SERVICES_WITH_PARTITIONS = ("stream",)
+"""Their operations name the shard of a consumer group, and its partitions may be in others."""
 
 
 class Case(NamedTuple):
@@ -100,8 +102,11 @@ def ended_ns(call: Operation) -> int:
 
 
 def _shards_of(witness: Witness) -> frozenset[int]:
-    if service_of(witness.guarantee) in SERVICES_WITH_FILES:
+    service = service_of(witness.guarantee)
+    if service in SERVICES_WITH_FILES:
         return frozenset()
+    if witness.shards or service in SERVICES_WITH_PARTITIONS:
+        return witness.shards
     calls = [call for call in witness.operations if call.process]  # A change feed has no process, and no shard.
     is_known = all(call.shard for call in calls)
-    return witness.shards or frozenset(call.shard for call in calls if call.shard and is_known)
+    return frozenset(call.shard for call in calls if call.shard and is_known)

@@ -171,14 +171,16 @@ class FailedSequence:
         # A place in a reply, or the differing step, names an object as the arguments of the other steps do.
         names = set(NAME.findall(self._last.difference.partition(" was ")[0])) | _names_in(self._last)
 
+        def count_mentions(index: int) -> int:
+            return len(words.intersection(QUOTED.findall(" ".join(self._calls[index]))))
+
         def relevance(index: int) -> tuple[bool, int, bool]:
             was_accepted = not str(self._steps[index].comparison.cluster).startswith("error ")
-            mentions = len(words.intersection(QUOTED.findall(" ".join(self._calls[index]))))
-            return was_accepted, mentions, not names.isdisjoint(_names_in(self._steps[index]))
+            return was_accepted, count_mentions(index), not names.isdisjoint(_names_in(self._steps[index]))
 
         writes = [index for index in earlier if self._calls[index] and self._steps[index].operation != RETRY]
         if self._last.operation != CONTENTS and (objects := _objects_in(self._calls[-1])):
-            writes = [index for index in writes if _may_use_any(self._calls[index], objects)]
+            writes = [index for index in writes if count_mentions(index) or _may_use_any(self._calls[index], objects)]
         writes.sort(key=relevance)
         return sorted(writes[-EARLIER_STEPS_MAX:])
 

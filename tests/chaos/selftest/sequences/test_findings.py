@@ -96,7 +96,8 @@ def test_a_story_leaves_out_the_writes_of_other_objects():
     differing = Comparison("kv", 1, Step("get"), 0, "1", None, Program([], calls), shards=[2])
     history = history_of(step("put", 0), step("put", 0), step("get", 0, result=differing))
     (witness,) = check_sequences(history, transparency_of(["kv"])).violations
-    assert [line.partition("  #")[0] for line in witness.story] == [*calls[0], *calls[2]] and witness.shards == {2}
+    assert [line.partition("  #")[0] for line in witness.story] == [*calls[0], "# 1 further step: put", *calls[2]]
+    assert witness.shards == {2}
 
 
 def test_require_all_leaves_transparency_out():
