@@ -43,7 +43,7 @@ TRIM_INTERVAL = 3
 
 
 class Receipt(NamedTuple):
-    """Where an item was read, and by which member. `poll_size` is the number of items that were read with it.
+    """Where an item was read, and by which member. `poll_size` is the number of distinct items that were read with it.
 
     `part` is the assignment of the partition to the member, with its epoch.
     """
@@ -159,9 +159,8 @@ class StreamChannel:
         polled = await self._poll(lane, parts, count)
         if not polled:
             idle.append(member)
-        return {
-            (record.value or b"").decode(): Receipt(member, len(polled), part, record.offset) for part, record in polled
-        }
+        by_item = {(record.value or b"").decode(): (part, record) for part, record in polled}  # One may be there twice.
+        return {item: Receipt(member, len(by_item), part, record.offset) for item, (part, record) in by_item.items()}
 
     async def _heartbeat(self, lane: str, member: str, session_timeout_ms: int) -> list[GroupPart]:
         """Send a member's heartbeat, hand over the partitions that it must give up, and return those that it keeps."""
