@@ -222,8 +222,11 @@ class Transactions(QueueTable):
 
     async def remove(self) -> object:
         deletes = [["delete", side, key, ""] for side in SIDES for key in "ab"]
-        replies = [await self.commit(deletes), await self.drain()]
-        return replies + [await reply_of(self.client.queue.drop(self._queue(side))) for side in SIDES]
+        return {
+            "contents": await self.commit(deletes),
+            "drained": await self.drain(),
+            "reply_to_drop": {side: await reply_of(self.client.queue.drop(self._queue(side))) for side in SIDES},
+        }
 
     async def _commit(self, changes: Json, messages: dict[str, Message], token: str) -> None:
         async with self.client.transaction(token=token) as transaction:
@@ -258,7 +261,7 @@ class Transactions(QueueTable):
 
     @operation(Role.DRAINS)
     async def drain(self) -> object:
-        return [await self._drain(self._queue(side)) for side in SIDES]
+        return {side: await self._drain(self._queue(side)) for side in SIDES}
 
 
 TABLES = (Keys, Transactions)

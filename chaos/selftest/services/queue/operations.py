@@ -200,14 +200,15 @@ class Queues(QueueTable):
     @operation(Role.CHANGES, body=payload(100), group=GROUPS, count=(1, 1, 5))
     async def work(self, body: str, group: str, count: int) -> object:
         """Send jobs, and fail one twice, with no option that overrides a setting of the queue."""
-        replies = [await reply_of(self.send(body, group=group)) for _ in range(count)]
-        for _ in range(2):
+        replies: dict[str, object] = {"sends": [await reply_of(self.send(body, group=group)) for _ in range(count)]}
+        for turn in ("first", "second"):
             delivered = len(self._received)
-            replies.append(await self.receive("jobs"))
+            replies[f"the {turn} receive"] = await self.receive("jobs")
             if len(self._received) == delivered:
                 break
-            replies += [await self._describe(self.prefix + "jobs"), await self.release(0)]
-        return replies, await self._describe(self.prefix + "jobs")
+            replies[f"the queue after the {turn} receive"] = await self._describe(self.prefix + "jobs")
+            replies[f"the {turn} release"] = await self.release(0)
+        return replies | {"the queue in the end": await self._describe(self.prefix + "jobs")}
 
     @operation(Role.DRAINS, queue=QUEUES)
     async def drain(self, queue: str) -> object:
