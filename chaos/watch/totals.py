@@ -30,7 +30,7 @@ class Totals(msgspec.Struct, frozen=True):
 
     def __add__(self, other: Totals) -> Totals:
         pairs = zip(msgspec.structs.astuple(self), msgspec.structs.astuple(other), strict=True)
-        return Totals(*map(sum, pairs))
+        return Totals(*(own + others for own, others in pairs))
 
 
 def count_totals(history: History) -> Totals:

@@ -87,6 +87,15 @@ def test_a_killed_dashboard_leaves_no_client_and_no_data(directory):
         wait_until(lambda: list_data(directory) == [b"mine"], "the clients' data stays")
 
 
+def test_the_dashboard_stops_its_clients_once_no_page_polls(directory):
+    with start_command("ui", "--no-open", "--dir", directory, cwd=directory.parent) as process:
+        dashboard = RunningDashboard(read_line(process).strip(), directory, process.pid)
+        dashboard.call("actions", {"action": "start-clients"})
+        dashboard.get("clients", lambda update: update["phase"] == "running")
+        wait_until(lambda: list_data(directory) == [b"mine"], "the clients go on")
+        assert dashboard.get("clients", lambda update: update["phase"] == "stopped")["outcome"]["verdict"] == "ok"
+
+
 def test_bad_options_change_nothing(directory):
     assert "--duration" in run_failing(directory, "chaos", "watch", "--duration", "0s", expect=64)
     assert "--out" in run_failing(directory, "chaos", "watch", "--out", directory / "cluster.json/x", expect=64)
