@@ -45,6 +45,7 @@ CONTAINER_PAUSE_S = 0.8
 CACHE_PAUSE_S = 0.4
 TICK_S = 0.25
 OWN_STALL_S = 1.0
+SLOW_WARM_UP_S = 2.0
 RENEW_EVERY_S = 5.0
 RETRY_REMOVAL_EVERY_S = 30.0
 FIRST_KILL_S = 4.0
@@ -148,8 +149,8 @@ class Watcher:
 
     async def run(self) -> None:
         """Run the clients until `stopping` is set, and read back what they have written."""
-        jobs = [self.observer.run(), self._keep_ticking(), self._keep_renewing(), self._remove_abandoned_soon()]
-        jobs += [self._disregard_warm_up(), self._announce_read_back()]
+        jobs = [self.observer.run(), self._keep_ticking(), self._keep_renewing()]
+        jobs += [self._remove_abandoned_soon(), self._disregard_warm_up(), self._announce_read_back()]
         if self._kills_holders:
             jobs.append(self._keep_killing_holders())
         background = asyncio.create_task(run_together(jobs), name="watcher")
@@ -167,6 +168,10 @@ class Watcher:
         for lane in self._lanes:
             await lane.has_warmed_up.wait()
         self._journal.meter.end_warm_up()
+        if (warm_up_s := self._journal.now_ns() / 1e9) >= SLOW_WARM_UP_S:
+            self._announce(
+                f"The clients took {format_duration(warm_up_s)} to start. A node loads a service on first use."
+            )
 
     async def _announce_read_back(self) -> None:
         await self.stopping.wait()
