@@ -102,13 +102,9 @@ class NodeHealth:
         """Yield the majorities that were healthy and connected throughout the interval."""
         return (group for group in find_majorities(voter_sets) if [*self.healthy_parts(group, interval)] == [interval])
 
-    def starved_intervals(self, nodes: Iterable[str]) -> list[Interval]:
-        """Return when any of the nodes was not running."""
-        return [gap for node in (None, *nodes) for gap in self._starved.get(node, ())]
-
     def running_ns(self, nodes: Iterable[str], interval: Interval) -> int:
         """Return for how much of the interval all the nodes were running."""
-        starved = self.starved_intervals(nodes)
+        starved = (gap for node in (None, *nodes) for gap in self._starved.get(node, ()))
         return interval.end_ns - interval.start_ns - round(1e6 * covered_ms(clip_intervals(starved, *interval)))
 
     def were_mostly_running(self, nodes: Iterable[str], interval: Interval) -> bool:

@@ -1,8 +1,8 @@
 """Says when the faults of nodes left a shard alone.
 
 A shard is *steady* while one node leads it in one term, and one majority that includes the leader is healthy, connected
-and running. `node_health.py` defines those terms. A fault of any other node then explains no failure of a request that
-goes straight to that leader. Without observations of its leaders, as before 0.8.0, a shard is never steady.
+and mostly running. `node_health.py` defines those terms. A fault of any other node then explains no failure of a
+request that goes straight to that leader. Without observations of leaders, as before 0.8.0, no shard is steady.
 """
 
 from __future__ import annotations
@@ -26,8 +26,11 @@ class SteadyShards:
             term = Interval(leadership.occurred_ns or 0, leadership.time - health.unit_ns)
             for majority in find_majorities(leadership.voters or ()):
                 if leadership.node in majority:
-                    parts = health.healthy_parts(majority, term, excused=health.starved_intervals(majority))
-                    self._periods[leadership.shard] += [Interval(start + settling_ns, end) for start, end in parts]
+                    self._periods[leadership.shard] += [
+                        Interval(part.start_ns + settling_ns, part.end_ns)
+                        for part in health.healthy_parts(majority, term)
+                        if health.were_mostly_running(majority, part)
+                    ]
 
     def was_steady(self, shard: int, first_ns: int, last_ns: int) -> bool:
         return any(start_ns <= first_ns and last_ns <= end_ns for start_ns, end_ns in self._periods[shard])

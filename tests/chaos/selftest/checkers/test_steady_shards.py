@@ -31,6 +31,7 @@ def are_excused(story, *, workload="kv", f="get", metadata_leader="n1", leads_s=
 def test_a_fault_beside_a_healthy_leader_and_majority_excuses_nothing(story):
     assert not are_excused(story)
     assert not are_excused(story, workload="queue", f="take")
+    assert not are_excused(story, events=[cluster_event("starved", second, second + 1) for second in range(0, 60, 4)])
 
 
 @pytest.mark.parametrize(
