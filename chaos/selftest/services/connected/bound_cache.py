@@ -205,7 +205,8 @@ class WriteThroughCache(Pair):
         for key, value in values.items():
             known = self._keys[key]
             if not known.is_current(value) and value not in known.earlier:
-                raise self.violated(f"the store has {value} for {self._prefix}{key}, which {known.last} had replaced")
+                found = f"{value} for {self._prefix}{key}"
+                raise self.violated(f"the store has {found}, although a later write had left {known.last}")
         return values
 
     async def find_difference(self) -> Violated | None:
