@@ -24,7 +24,8 @@ R = TypeVar("R")
 
 SHOWN_CHARACTERS_MAX = 200
 SHOWN_ELEMENTS_MAX = 1000
-WITNESS_CALLS_MAX = 8
+WITNESS_CALLS_MAX = 14
+"""It is enough for all calls of most probes. A report that has fewer lines leaves out more."""
 MARKER = "marker"
 """A probe puts this word into the keys or values that it writes only to see that the cluster has got that far."""
 
