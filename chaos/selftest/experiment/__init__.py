@@ -9,6 +9,7 @@ run.py        starts the cluster, opens the workloads, and records the history
 phases.py     the order of a run: load and faults, healing, final reads, final checks
 faults.py     which schedules and rounds run, and for how long
 tour.py       the faults with which a short run begins
+sharing.py    which checks run at each moment of that tour
 alarms.py     prints violations while the run is going
 forecast.py   estimates the time that is left
 idle.py       the faults that hit idle services

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, nullcontext
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -33,13 +33,12 @@ from tenfold.chaos.selftest.experiment.forecast import fault_phases
 from tenfold.chaos.selftest.experiment.idle import inject_while_idle
 from tenfold.chaos.selftest.experiment.options import Options
 from tenfold.chaos.selftest.experiment.phases import HEAL_TIMEOUT_S
+from tenfold.chaos.selftest.experiment.sharing import HostSharing
 from tenfold.chaos.selftest.experiment.tour import plan_tour
 from tenfold.chaos.selftest.history import FAILED_FAST, Recorder
 from tenfold.chaos.selftest.progress import Notice, Phase
 from tenfold.chaos.selftest.recovery.monitor import RecoveryMonitor
 from tenfold.chaos.selftest.scenarios.failovers import FailoverProbes
-from tenfold.chaos.selftest.scenarios.runner import ScenarioRunner
-from tenfold.chaos.selftest.sequences.runner import SequenceRunner
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, run_together
 from tenfold.client.core.tasks import cancel_and_wait
 from tenfold.cluster.handle import ClusterHandle
@@ -52,8 +51,6 @@ The faults wait this long. Otherwise those seconds would be all that a checker s
 """
 AIMED_RUN_S_MIN = 10.0
 """A shorter schedule is not prolonged for an aimed kill, nor a shorter run for faults that hit idle services."""
-SPRINT_S_MAX = 12.0
-"""On a busy host, the sequences get fewer steps after a fault than their budget."""
 LOAD_S_MIN = 1.0
 """A tour gives the workloads this long before its first fault."""
 STEP_POLL_S = 0.05
@@ -77,11 +74,13 @@ class FaultPhase:
     clocks: ClockFaults | None
     logs: Path
     progress: Progress
-    sequences: SequenceRunner | None = None
     must_end: asyncio.Event = field(default_factory=asyncio.Event)
     """Once it is set, no further fault begins."""
     inspect: Callable[[], Awaitable[None]] = _do_nothing
     """Checks that the cluster has made up for the tour. The workloads are idle."""
+
+    def __post_init__(self) -> None:
+        self._sharing = HostSharing(self.workloads if self.options.has_tour else (), self.recorder)
 
     async def run(self) -> None:
         """Run the scheduled faults, then each kind of fault in rounds. These phases share the duration by weight."""
@@ -140,9 +139,9 @@ class FaultPhase:
         runs_only_idle = rounds.is_slow_under_load and options.has_many_workloads and options.has_schedule
         if runs_only_idle and await inject_while_idle(self.workloads, plain_rounds, self.recorder):
             return
-        async with self._expecting_fault() if effects & Effect.KILLS else nullcontext():
+        async with self._sharing.expecting_fault() if effects & Effect.KILLS else nullcontext():
             await rounds.run(rounds.weight * options.share_s, options.rounds)
-        await self._sprint()
+        await self._sharing.sprint(self.must_end.is_set)
         if rounds.repeats_idle and self._has_idle_faults and not options.rounds and not self.must_end.is_set():
             await inject_while_idle(self.workloads, plain_rounds, self.recorder)
 
@@ -183,7 +182,7 @@ class FaultPhase:
         """Inject the faults of the tour, each followed by a sprint. Return how many seconds that took."""
         now_s = asyncio.get_running_loop().time
         self.progress(next(phases))
-        await self._sprint(has_had_fault=False)
+        await self._sharing.sprint(self.must_end.is_set)
         await asyncio.sleep(LOAD_S_MIN)
         began_s = now_s()
         shards = range(1, self.options.shards + 1)
@@ -194,33 +193,14 @@ class FaultPhase:
             self.progress(next(phases))
             fault = fault._replace(shard=staged_shard if is_staged else next(other_shards))
             # The probes of a pause must reach the deposed leader within an election timeout of its return.
-            async with self._expecting_fault(holds_to_end=fault.kind is Pause):
+            async with self._sharing.expecting_fault(holds_to_end=fault.kind is Pause):
                 await schedule.run_alone(fault, may_stage=is_staged)
-            await self._sprint()
+            await self._sharing.sprint(self.must_end.is_set)
             if self.probes is not None and is_staged:
                 self.probes.keep_to_missed()
         if self.probes is not None and now_s() - began_s < self.options.schedule_s:
             self.probes.include_all()
         return now_s() - began_s
-
-    def _expecting_fault(self, *, holds_to_end: bool = False) -> AbstractAsyncContextManager[None]:
-        if self.sequences is None or not self.options.has_tour:
-            return nullcontext()
-        return self.sequences.expecting_fault(holds_to_end=holds_to_end)
-
-    async def _sprint(self, *, has_had_fault: bool = True) -> None:
-        """The workloads rest meanwhile. So do the journeys before the first fault, when they have nothing to check."""
-        if self.sequences is None or not self.options.has_tour:
-            return
-        running = (SequenceRunner, ScenarioRunner) if has_had_fault else SequenceRunner
-        resting = [workload for workload in self.workloads if not isinstance(workload, running)]
-        for workload in resting:
-            workload.quiet = True
-        try:
-            await self.sequences.sprint(SPRINT_S_MAX, self.must_end.is_set)
-        finally:
-            for workload in resting:
-                workload.quiet = False
 
     async def _finish_schedule(self, schedule: RandomSchedule) -> None:
         """Repeat the failovers that probes have missed, and kill a leader of idle services.

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
@@ -61,7 +61,6 @@ from tenfold.chaos.selftest.recovery.node_logs import NodeLogs
 from tenfold.chaos.selftest.recovery.protocol_canary import ProtocolCanary
 from tenfold.chaos.selftest.scenarios.failovers import FailoverProbes
 from tenfold.chaos.selftest.scenarios.runner import ScenarioRunner
-from tenfold.chaos.selftest.sequences.runner import SequenceRunner
 from tenfold.chaos.selftest.tap.connections import follow_partitions
 from tenfold.chaos.selftest.waiting import wait_with_progress
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, run_together, start_task
@@ -76,8 +75,6 @@ from tenfold.cluster.renamed import standard_fault_name
 from tenfold.cluster.topology import Topology
 
 CLIENTS = 4
-
-Workload = TypeVar("Workload", bound=BaseWorkload)
 
 
 class Outcome(NamedTuple):
@@ -189,7 +186,6 @@ class _Experiment:
         self._worker_histories = directory / "parts"
         self._logs = directory / LOGS
         self._probes: FailoverProbes | None = None
-        self._sequences: SequenceRunner | None = None
         self._alarms = Alarms(progress)
         self._monitor: RecoveryMonitor  # created with the history
         self._canary_client = follow_partitions(create_client(cluster), self._links)
@@ -302,8 +298,8 @@ class _Experiment:
         return [*workloads, *await self._open_canaries(context), *checks]
 
     async def _open_workload(
-        self, name: str, create: Callable[[WorkloadContext], Workload], shared: WorkloadContext
-    ) -> Workload:
+        self, name: str, create: Callable[[WorkloadContext], BaseWorkload], shared: WorkloadContext
+    ) -> BaseWorkload:
         """Create and open a workload, whose events and worker histories are marked with `name`."""
         assert shared.processes is not None
         history_directory = self._worker_histories / Path(name).name  # The name of a workload file is its path.
@@ -331,8 +327,7 @@ class _Experiment:
             record_absence(self._options, context.recorder)
             return []
         create = partial(create_sequences, self._options, self._cluster, self._twin, self._links)
-        self._sequences = await self._open_workload("sequences", create, context)
-        return [self._sequences]
+        return [await self._open_workload("sequences", create, context)]
 
     async def _open_scenarios(self, context: WorkloadContext) -> list[BaseWorkload]:
         has_twin = self._twin is not None
@@ -409,7 +404,6 @@ class _Experiment:
                 clocks=self._clocks,
                 logs=self._logs,
                 progress=self._progress,
-                sequences=self._sequences,
                 must_end=self._alarms.raised if self._options.fails_fast else asyncio.Event(),
                 inspect=inspect,
             ).run()

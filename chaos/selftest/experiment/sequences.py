@@ -25,7 +25,7 @@ RATE_SHARE_MIN = 0.5
 """A run with a low `--rate` has fewer sequences, down to this share."""
 LANES_PER_SERVICE = 12
 QUICK_LANES_PER_SERVICE = 8
-TURNS_PER_SERVICE = 4
+TURNS_PER_SERVICE = 6
 STEPS_PER_LANE = 8
 """The budget for each fault of a tour: the contents, a retry, the routine step, and a few more."""
 WORKLOADS_RATE_SHARE_MIN = 0.25

@@ -13,7 +13,7 @@ from tenfold.chaos.selftest.checkers.injected_faults import injected_faults
 from tenfold.chaos.selftest.history import CLUSTER, Event, EventType, Json
 from tenfold.chaos.selftest.scenarios.disconnections import AlreadyViolated, supervise
 from tenfold.chaos.selftest.scenarios.failovers import FailoverProbes
-from tenfold.chaos.selftest.scenarios.journey import Course, Journey, run_beside
+from tenfold.chaos.selftest.scenarios.journey import STEP_S, Course, Journey, run_beside
 from tenfold.chaos.selftest.scenarios.scenario import (
     InBackground,
     NoOccasion,
@@ -152,7 +152,7 @@ class ScenarioRunner(BaseWorkload):
         for turn in itertools.count():
             if not self.quiet:
                 self._repeat_background_probes(turn)
-            if await self.wait_for_stop(self._stage.background_pause_s):
+            if await self.wait_for_stop(STEP_S if self.quiet else self._stage.background_pause_s):
                 break
         if self.failovers is not None:
             self.failovers.release()

@@ -233,7 +233,7 @@ class SequenceRunner(BaseWorkload):
         while not sequence.has_ended and not self.stopping.is_set():
             await self._wait_for_pacing(sequence, generator)
             async with self._turns[sequence.service].take() as pass_turn_on:
-                if self.quiet or self.stopping.is_set() or not self._pacing.may_step(sequence.service):
+                if self.quiet or self.stopping.is_set() or not self._may_step(sequence):
                     continue
                 if self._stage.count_faults() > sequence.faults_checked and not has_just_compared:
                     generator.note_fault()
@@ -256,11 +256,16 @@ class SequenceRunner(BaseWorkload):
                     await self.wait_for_stop(max(rest_s, pace.uniform(0, STEP_PAUSE_S_MAX)))
         return last
 
+    def _may_step(self, sequence: TwinSequence) -> bool:
+        """An old sequence needs no budget, because it must reach its end before it is dropped."""
+        is_old = sequence.age_s > ROUNDS_AGE_S_MAX
+        return not self._pacing.is_holding if is_old else self._pacing.may_step(sequence.service)
+
     async def _wait_for_pacing(self, sequence: TwinSequence, generator: StepGenerator) -> None:
         """Wait until the lane may take its next step. If a fault is announced meanwhile, take the step for that."""
         pacing = self._pacing
         await self._wait_while_quiet()
-        while not pacing.may_step(sequence.service) and not self.stopping.is_set():
+        while not self._may_step(sequence) and not self.stopping.is_set():
             if pacing.is_expected(sequence) and (step := generator.draw_before_fault()):
                 if step.loss is Loss.IN_FAULT:
                     pacing.note_arrival(sequence)

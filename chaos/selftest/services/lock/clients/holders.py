@@ -38,7 +38,7 @@ HOLDER_COUNT = 4
 LIGHT_INTENSITY_MAX = 0.2
 """Up to this intensity the workload is *light*, because other checks need the host. It then uses the next three."""
 LIGHT_HOLDER_COUNT = 2
-LIGHT_TURNS_PER_S = 2.0
+LIGHT_TURNS_PER_S = 1.0
 LIGHT_LEADER_POLL_S = 0.3
 KILLS = ClientSchedule([ClientFault.KILL], interval_s=(1.4, 2.2))
 INTERRUPTIONS = ClientSchedule([ClientFault.PAUSE, ClientFault.PARTITION], interval_s=(1.5, 4.0), duration_s=(1.0, 4.0))

@@ -69,7 +69,10 @@ class Observer(LockClients):
             resources = probe_resources(self._context.seed, script.__name__, shard, self._context.shards)
             self._probed[resources[0]] = None
             await LockProbe(self, self._slot, self._calls_by_slot[0], resources).perform(script)
-            if await self.wait_for_stop(PROBE_PAUSE_S / intensity):
+            await self.wait_for_stop(PROBE_PAUSE_S / intensity)
+            while self.quiet and not await self.wait_for_stop(PROBE_PAUSE_S):
+                pass
+            if self.stopping.is_set():
                 return
 
     async def read_back(self) -> None:
