@@ -24,7 +24,7 @@ from tenfold.chaos.base.statistics import percentile
 from tenfold.chaos.base.verdicts import Verdict, worst_verdict
 from tenfold.chaos.selftest.checkers.availability import AVAILABLE
 from tenfold.chaos.selftest.checkers.cluster import CLUSTER_GUARANTEES, RECOVERS, add_cluster_findings
-from tenfold.chaos.selftest.checkers.confidence import NO_FAULT
+from tenfold.chaos.selftest.checkers.confidence import NO_FAULT, QUICK_RUN
 from tenfold.chaos.selftest.checkers.coverage import faults_not_run, recovery_problems, unexplained_errors
 from tenfold.chaos.selftest.checkers.disturbances import Disturbances
 from tenfold.chaos.selftest.checkers.excuses import blame_machine
@@ -337,7 +337,7 @@ def _combine_checks(checks: Mapping[str, CheckResult]) -> CheckResult:
         violations += [f"{name}: {line}" for line in check.violations]
         undecided += [f"{name}: {line}" for line in check.undecided]
         low_confidence_reasons += [
-            line if line == NO_FAULT else f"{name}: {line}" for line in check.low_confidence_reasons
+            line if line in (NO_FAULT, QUICK_RUN) else f"{name}: {line}" for line in check.low_confidence_reasons
         ]
 
     def sections(directory: Path, progress: Progress) -> Iterator[str]:

@@ -18,6 +18,12 @@ UNKNOWN_SHARE_MAX = 0.02
 OPERATIONS_MIN = 500
 RUN_LONGER = "raise --duration"
 NO_FAULT = f"no fault was injected into a node; use --faults kill with at least three replicas, or {RUN_LONGER}"
+QUICK_RUN = "--quick makes few requests, and skips some faults; omit it for the full check"
+
+
+def describe_few_operations(history: History, count: str) -> str:
+    """Return the reason for a workload that did little. All workloads of a quick run share one."""
+    return QUICK_RUN if history.header.options.get("is_quick") else f"{count}; {RUN_LONGER}"
 
 
 def count_generated_steps(history: History) -> int:
@@ -35,7 +41,7 @@ def low_confidence_reasons(history: History, faults: int) -> Iterator[str]:
     steps = count_generated_steps(history)
     if known + steps < OPERATIONS_MIN:
         generated = f" and {steps} generated steps" if steps else ""
-        yield f"only {known} operations{generated} had a known outcome; {RUN_LONGER}"
+        yield describe_few_operations(history, f"only {known} operations{generated} had a known outcome")
 
 
 def describe_overload(history: History, unknown: Sequence[Operation], operations: int) -> Iterator[str]:

@@ -20,7 +20,7 @@ from pathlib import Path
 import msgspec
 
 from tenfold.chaos.base.situations import Situation
-from tenfold.chaos.selftest.checkers.confidence import NO_FAULT, RUN_LONGER, describe_overload
+from tenfold.chaos.selftest.checkers.confidence import NO_FAULT, describe_few_operations, describe_overload
 from tenfold.chaos.selftest.checkers.excuses import blame_machine
 from tenfold.chaos.selftest.checkers.guarantees import Assessment
 from tenfold.chaos.selftest.checkers.injected_faults import injected_faults
@@ -184,7 +184,7 @@ def _low_confidence_reasons(
     if not faults:
         reasons.append(NO_FAULT)
     if acquisitions < ACQUISITIONS_MIN:
-        reasons.append(f"only {acquisitions} locks were acquired; {RUN_LONGER}")
+        reasons.append(describe_few_operations(history, f"only {acquisitions} locks were acquired"))
     return reasons
 
 
