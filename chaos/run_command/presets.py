@@ -94,10 +94,10 @@ class Preset(NamedTuple):
 CLUSTER_PRESETS = (
     Preset(
         "services",
-        """Check keys, locks, queues, streams, blobs and the cache, in a little over two minutes.
+        """Check keys, locks, queues, streams, blobs and the cache, in two to three minutes.
 
         Nodes are killed, paused and partitioned, lose power, and lose blob files. This is what `tenfold chaos run` does
-        without arguments. It needs a temporary cluster. With --quick, nodes are only killed, which takes a minute.
+        without arguments. It needs a temporary cluster. With --quick, nodes are only killed, in about a minute.
         """,
         defaults=(
             ("load", "kv,lock,queue,stream,blob,redis"),

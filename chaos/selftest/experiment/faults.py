@@ -21,7 +21,7 @@ from tenfold.chaos.nemesis.catalog import fault_named, step_named
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.nemesis.faults.clock import ClockFaults
 from tenfold.chaos.nemesis.faults.holders import TimedHolders
-from tenfold.chaos.nemesis.faults.process import Pause
+from tenfold.chaos.nemesis.faults.process import Kill, Pause
 from tenfold.chaos.nemesis.runner import Nemesis
 from tenfold.chaos.nemesis.schedules.random import RandomSchedule, plan_faults
 from tenfold.chaos.nemesis.schedules.rounds import FaultRounds
@@ -189,8 +189,11 @@ class FaultPhase:
         wanted = self.probes.wanted_shards if self.probes else shards
         staged_shard = min(wanted)
         other_shards = itertools.cycle([shard for shard in shards if shard != staged_shard] or shards)
-        for fault, is_staged in plan_tour(self.options):
+        for fault, is_planned_staged in plan_tour(self.options):
             self.progress(next(phases))
+            # A quick run repeats no failover, so its second kill stands in for a first that no probe has met.
+            stands_in = self.options.is_quick and self.probes is not None and self.probes.have_all_missed
+            is_staged = is_planned_staged or (stands_in and fault.kind is Kill)
             fault = fault._replace(shard=staged_shard if is_staged else next(other_shards))
             # The probes of a pause must reach the deposed leader within an election timeout of its return.
             async with self._sharing.expecting_fault(holds_to_end=fault.kind is Pause):

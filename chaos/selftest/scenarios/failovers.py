@@ -60,6 +60,10 @@ class FailoverProbes:
         self.wants_unconfirmed_writes = any(needs.needs_unconfirmed_writes for needs in self._missed.values())
         return is_any_missing()
 
+    @property
+    def have_all_missed(self) -> bool:
+        return not any(probe in self._exercised for probe in self._probes)
+
     def keep_to_missed(self) -> None:
         """Leave the probes that have had their occasion, or may still have it, out of the next failovers."""
         running = {probe for trial, probe in self._trials.items() if not trial.done()}

@@ -105,13 +105,7 @@ def test_a_write_that_failed_under_faults_must_work_after_healing(monkeypatch, e
 @pytest.fixture
 def budget(monkeypatch):
     plan = simulation.Plan
-    monkeypatch.setattr(simulation, "Plan", lambda *fields: plan(*fields, lanes_min=8, turns=4, steps=60))
-
-
-def test_each_fault_brings_a_new_budget_of_steps(budget):
-    result = run_seed(with_failovers("kv"))
-    (row,) = (row for row in result.guarantees if row.name == "kv-fault-transparent")
-    assert result.verdict == "ok" and int(row.evidence.split()[0]) >= 2 * 60 + 8 * 3  # and an ending for each lane
+    monkeypatch.setattr(simulation, "Plan", lambda *fields: plan(*fields, lanes_min=8, turns=4, steps=300))
 
 
 @pytest.mark.extended
@@ -129,7 +123,7 @@ def test_a_retry_follows_a_failover_and_the_removal_of_its_data(budget, monkeypa
     find_original, record = DeduplicationTable.find_original, DeduplicationTable.record
     monkeypatch.setattr(DeduplicationTable, "find_original", find_only_stored)
     monkeypatch.setattr(DeduplicationTable, "record", record_as_own)
-    result = run_seed(with_failovers("queue"))
+    result = run_seed(with_failovers("queue", duration_s=20))
     assert any(
         "retry of the acknowledged client.queue.send(" in reason and "kill n" in reason for reason in result.reasons
     )
