@@ -117,9 +117,9 @@ class FaultPhase:
         work = asyncio.create_task(schedules, name="schedules")
         ending = asyncio.create_task(wait_for_end(), name="fail fast")
         try:
-            await asyncio.wait([work])
-            if not work.cancelled():
-                work.result()
+            (outcome,) = await asyncio.gather(work, return_exceptions=True)
+            if isinstance(outcome, Exception):
+                raise outcome
         finally:
             await cancel_and_wait([work, ending])
 

@@ -112,7 +112,7 @@ def run_lanes(script):
 def test_the_lanes_spend_their_budget_take_a_last_step_and_compare_their_contents_after_the_fault():
     async def script(runner, steps, faults):
         await runner.sprint(10)
-        await asyncio.sleep(3)
+        await virtual_time.advance_time(3)
         assert len(steps) == 6
         async with runner.expecting_fault():
             assert steps[6:] == ["empty"]
@@ -127,7 +127,7 @@ def test_a_sequence_that_waits_for_a_budget_still_ends_before_it_is_too_old(monk
     monkeypatch.setattr("tenfold.chaos.selftest.sequences.runner.FAULT_POLL_S", 5)
 
     async def script(runner, steps, faults):
-        await asyncio.sleep(ROUNDS_AGE_S_MAX + 20)
+        await virtual_time.advance_time(ROUNDS_AGE_S_MAX + 20)
         assert steps.count(REMOVE) == 2
 
     run_lanes(script)
