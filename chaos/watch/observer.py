@@ -20,6 +20,7 @@ from tenfold.chaos.nemesis.catalog import DOWN, SILENT, step_named
 from tenfold.chaos.nemesis.effects import Step
 from tenfold.chaos.watch.figures import Tone
 from tenfold.chaos.watch.journal import WINDOW_S, Journal, ObservedFault
+from tenfold.client.client import Client
 from tenfold.client.core.router import Router
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.faults.controller import Faults
@@ -65,9 +66,10 @@ class _ClientChannel:
 class Observer:
     """Samples the cluster once with each call of `observe`."""
 
-    def __init__(self, router: Router, journal: Journal, announce: Callable[[str, Tone], None]) -> None:
+    def __init__(self, client: Client, journal: Journal, announce: Callable[[str, Tone], None]) -> None:
         self.timeline = ClusterTimeline(time.time() - journal.now_ns() / 1e9)
-        self._router = router
+        self._router = client._context.router
+        self._list_outages = client._batcher.outages
         self._journal = journal
         self._announce = announce
         self._sampler = Sampler(self._addresses, timeout_s=TIMEOUT_S, dial=self._dial)
@@ -193,10 +195,15 @@ class Observer:
         return sample is not None and bool(sample.leader) and self._has_majority(sample, self._find_troubles(sample))
 
     def explain(self, shard: int) -> str:
-        """Return why a shard may not be answering, as far as the last sample shows it."""
+        """Return why a shard may not be answering, as far as the last sample shows it.
+
+        A sample also shows a paused node or a full disk before any request has failed. If it lacks a replica, only the
+        client's own attempts can tell.
+        """
         sample = self._shards.get(shard)
-        if sample is None:
-            return "no node responds"
+        if sample is None or not self._nodes.keys() >= set(_voters(sample)):
+            outage = self._list_outages().get(shard)
+            return (outage.describe() if outage else "") or "no answer yet"
         troubles = self._find_troubles(sample)
         causes = join_names([f"{node} {clause}" for node, clause in troubles.items()])
         if not self._has_majority(sample, troubles):

@@ -86,7 +86,7 @@ class Watcher:
         self._environment = environment
         self._notices = deque[Notice](maxlen=NOTICES_MAX)
         self._journal = Journal(environment.clock)
-        self.observer = Observer(self._router, self._journal, self._announce)
+        self.observer = Observer(client, self._journal, self._announce)
         self._first_nodes = list(self._router.placement.addresses)
         self._lanes: list[Lane] = []
         self._last_outage = ""

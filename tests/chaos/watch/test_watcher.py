@@ -1,6 +1,5 @@
 """Whole watchers beside real nodes, in virtual time."""
 
-import asyncio
 import os
 import re
 
@@ -161,7 +160,7 @@ async def test_a_watcher_that_only_seemed_gone_reports_no_loss(tmp_path, monkeyp
         await absent.until_acknowledged(2)
         world.network.block("watcher-1", "n1")
         while await world.user.kv.get(absent.watcher.names.lease):
-            await asyncio.sleep(0.5)
+            await world.advance_time(0.5)
         async with world.watching() as second:
             await second.until_notice("Removed the data")
         world.network.unblock("watcher-1", "n1")
@@ -183,6 +182,17 @@ async def test_a_database_with_the_users_settings_is_left_out(tmp_path):
             await running.until_notice("Database 0 of the cache is not durable")
             check = await running.finish()
     assert not check.violations and not running.look().stalled
+
+
+async def test_a_leader_that_the_client_reaches_only_through_a_relay_is_not_called_leaderless(tmp_path):
+    async with WatchWorld(tmp_path) as world, world.watching() as running:
+        await running.until_acknowledged(1)
+        leader = (await world.wait_for_leader(1)).config.node
+        world.network.block("watcher-1", leader)
+        await running.until(lambda _: running.watcher.observer.explain(1) == "no answer yet", "the relay is in use")
+        await running.until_acknowledged(2)
+        await world.crash(*(name for name in world.names if name != leader))
+        await running.until(lambda now: any("is down" in stalled.reason for stalled in now.stalled), "a reason")
 
 
 async def test_a_watcher_starts_during_a_partition_and_records_its_rule(tmp_path):
