@@ -126,6 +126,12 @@ def test_an_outage_does_not_hide_a_bug_from_the_same_line(tmp_path):
     assert "UnknownOutcome: x (INTERNAL)" in violation
 
 
+@pytest.mark.parametrize(("code", "result"), [("UNAVAILABLE", "held"), ("INTERNAL", "violated")])
+def test_a_subclass_of_another_module_is_judged_by_its_code(tmp_path, code, result):
+    text = logged("tenfold.client.blob.chunk_download.SilentHolders: n2 does not respond", code=code)
+    assert result_of(tmp_path / "run", text, "kill", "n2") == result
+
+
 def test_a_dead_client_explains_a_broken_connection(tmp_path):
     assert result_of(tmp_path / "run", logged("ConnectionResetError"), "kill-holder", "holder-1") == "held"
 
