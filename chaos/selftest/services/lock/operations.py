@@ -29,6 +29,7 @@ class Locks(Table):
         {
             "*.wait *.wait_ms": "A waiter gives up in a long outage. The lock workload checks the order of waiters.",
             "*.ttl_ms": "It is `ttl` in another unit.",
+            "acquire.owner": "It is `LockOptions.owner`.",
             "hold": "It is `acquire` and `release`.",
             "with_owner": "It sends no request.",
             "observe": "It is `watch`.",
