@@ -40,7 +40,7 @@ async def test_a_read_that_timed_out_is_not_repeated():
 
 async def test_an_aborted_transaction_is_repeated():
     keys, sent = keys_with_replies(ABORTED, [b"OK", b"OK", b"QUEUED", [1]])
-    assert await keys.transaction(["INCR @a"], watches=True) == [1]
+    assert list((await keys.transaction(["INCR @a"], watches=True)).values()) == [1]
     assert sent() == b"WATCH MULTI INCR EXEC WATCH MULTI INCR EXEC"
 
 

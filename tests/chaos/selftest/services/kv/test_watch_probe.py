@@ -6,6 +6,7 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
+from tenfold.chaos.selftest.scenarios.recorded_calls import MARKER
 from tenfold.chaos.selftest.scenarios.scenario import NoOccasion, Violated
 from tenfold.chaos.selftest.services.kv.probes import watch_through_failover
 from tenfold.cluster.errors import Code, TenfoldError
@@ -22,7 +23,7 @@ async def test_only_a_compacted_feed_excuses_a_watch(code, outcome):
 @pytest.mark.virtual_time
 @pytest.mark.parametrize("skipped", [0, 1])
 async def test_a_resumed_watch_must_not_skip_changes_silently(skipped):
-    changes = [("put", b"2"), ("delete", b""), ("put", b"3"), ("expire", b""), ("put", b"name")]
+    changes = [("put", b"2"), ("delete", b""), ("put", b"3"), ("expire", b""), ("put", f"name {MARKER}".encode())]
 
     @asynccontextmanager
     async def watch(key, token=None):

@@ -133,7 +133,7 @@ async def test_a_holder_that_reaches_no_node_is_reported(
     holders: HolderProcesses, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("tenfold.chaos.selftest.workloads.generic.workers.READY_TIMEOUT_S", 0.01)
-    monkeypatch.setattr("tenfold.chaos.selftest.services.lock.clients.holders.HOLDER_COUNT", 0)
+    monkeypatch.setattr(holders, "_holder_count", 0)
     monkeypatch.setattr("tenfold.chaos.selftest.services.lock.clients.observer.Observer.open", AsyncMock())
     with pytest.raises(RecoveryError, match="one could not reach any node"):
         await holders.open()
