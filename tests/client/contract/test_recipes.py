@@ -13,9 +13,14 @@ from tenfold.client.core.iteration import UNEXPLAINED_ENDINGS_MAX
 from tests.client.contract.programs import AsyncProgram, BlockingProgram
 from tests.client.contract.recipes import COMPLETE, ITEMS, STATEMENTS, STOPPING_EARLY, plain, value_of
 
-pytestmark = [pytest.mark.long, pytest.mark.parametrize("service", ["queue", "stream"])]
+pytestmark = pytest.mark.long
 blocking = pytest.mark.parametrize("world", [BlockingProgram], ids=["blocking"], indirect=True)
 asynchronous = pytest.mark.parametrize("world", [AsyncProgram], ids=["async"], indirect=True)
+
+
+@pytest.fixture(params=["queue", "stream"])
+def service(request):
+    return request.param
 
 
 def each(recipes):
@@ -155,10 +160,8 @@ async def test_loops_that_keep_ending_without_a_visible_reason_or_progress_raise
 
 @blocking
 @pytest.mark.parametrize("take", [next, lambda batches: list(islice(batches, 1))], ids=["next", "islice"])
+@pytest.mark.parametrize("service", ["stream"])  # A queue's consumer has no batches.
 async def test_after_taking_one_batch_from_a_new_iterator_the_next_one_raises(world, service, take):
-    if service == "queue":
-        pytest.skip("only a stream has batches")
-
     def work():
         next(run.consumer.batches(2)) if take is next else take(run.consumer.batches(2))
 
@@ -249,10 +252,8 @@ async def test_a_thread_does_not_acknowledge_the_item_of_another(world, service,
 
 
 @blocking
+@pytest.mark.parametrize("service", ["queue"])  # Threads cannot share a stream's consumer.
 async def test_a_retry_gets_the_item_after_another_thread_has_gone_idle(world, service):
-    if service == "stream":
-        pytest.skip("threads cannot share a stream's consumer")
-
     def fail_late(_):
         pause(run, 10)
         raise ZeroDivisionError
