@@ -123,8 +123,7 @@ class Sender:
     ) -> Sequence[bytes]:
         """Route the messages among `writes`, have `run` commit all operations atomically, and return their results.
 
-        If a queue's number of partitions was outdated, nothing has been applied, and this is repeated. On return, the
-        messages that have a group are in their queues, so that the group's next message cannot overtake them.
+        If a queue's number of partitions was outdated, nothing has been applied, and this is repeated.
         """
         messages = {position: write for position, write in enumerate(writes) if isinstance(write, OutgoingMessage)}
         now = asyncio.get_running_loop().time
@@ -148,8 +147,6 @@ class Sender:
         for position, message in messages.items():
             if results[position]:  # A repeated transaction has no results.
                 self._router.observe(message.queue, QueueOpResult.FromString(results[position]).partitions)
-            if message.group:
-                await self._transactions.wait_until_resolved(self._transactions.shard_of(ops[position].key))
         return results
 
     def _to_op(self, write: TxnOp | OutgoingMessage, *, may_spread: bool) -> TxnOp:

@@ -42,8 +42,9 @@ from tenfold.client.txn.requests import (
     parse_answer,
 )
 from tenfold.client.txn.resolver import DelayedResolver
-from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.errors import Code, PermissionDenied, TenfoldError, invalid
 from tenfold.cluster.renamed import resolve_argument
+from tenfold.proto.gen.queue_pb2 import QueueOp
 from tenfold.proto.gen.txn_pb2 import Intent, Txn, TxnAnswer, TxnOp, TxnQuery, TxnResult
 
 ABORT_AFTER_S = 1.0
@@ -85,6 +86,17 @@ class Plan:
     def ops_of(self, shard: int) -> list[TxnOp]:
         """Return the operations that belong to `shard`."""
         return [self.ops[position] for position in self.positions[shard]]
+
+    def awaited_participants(self) -> list[int]:
+        """Return the participants that must have applied the transaction before its caller continues.
+
+        Reads of keys do not check for intents. Nor does a send, which would overtake an earlier message of its group.
+        """
+        return [
+            shard
+            for shard in self.participants
+            if any((op.layer == "kv" and not self.delay_resolution) or _has_group(op) for op in self.ops_of(shard))
+        ]
 
     def merge_results(self, results_by_shard: dict[int, TxnResult]) -> list[bytes]:
         """Return the results in the order of `ops`. Those of a shard that is missing are empty."""
@@ -202,6 +214,7 @@ class Coordinator:
         if committed:
             return plan.merge_results(successes)
         if (earlier_results := await self._earlier_results(plan, outcomes, primary_result)) is not None:
+            await self._apply_earlier_intents(plan)
             return earlier_results
         _raise_unless_retryable(plan, outcomes)
         await self._wait_for_blockers(outcomes, plan.deadline)
@@ -224,6 +237,27 @@ class Coordinator:
         if stored_fingerprint not in (b"", plan.fingerprint):  # Earlier releases stored none.
             raise invalid("token", "already used for a different transaction; use a new token")
         return plan.merge_results({} if plan.is_primary_fixed else {plan.primary: stored_result})
+
+    async def _apply_earlier_intents(self, plan: Plan) -> None:
+        """Apply what an earlier transaction with the plan's token has left in the shards of messages with a group.
+
+        Its other intents hold locks, so this attempt has already waited for them. Its ID is unknown, so every committed
+        intent of the same primary is applied. Raises DEADLINE_EXCEEDED if a shard fails.
+        """
+        try:
+            for shard in plan.participants:
+                if any(map(_has_group, plan.ops_of(shard))):
+                    await self._apply_committed_intents(shard, plan.primary, plan.deadline)
+        except PermissionDenied:  # Only an administrator may list intents, so the shard's leader has to apply them.
+            return
+        except TenfoldError as error:
+            raise _not_visible_error(error) from None
+
+    async def _apply_committed_intents(self, shard: int, primary: int, deadline: float) -> None:
+        unfinished = parse_answer(await self._send_query(shard, TxnQuery(kind=TxnQuery.LEFT), deadline))
+        for intent in unfinished.intents:
+            if intent.home == primary and await self._read_decision(intent, deadline):
+                expect_result(await self.send(shard, Txn(step=FINISH, id=intent.id, committed=True), deadline))
 
     def _new_transaction_id(self, plan: Plan) -> bytes:
         """Return a new ID: 4 bytes of time, followed by 12 random bytes.
@@ -276,26 +310,20 @@ class Coordinator:
     async def _resolve_intents(self, plan: Plan, txn_id: bytes, committed: bool) -> None:
         """Send the decision to the participants, or leave a commit to the resolver if the plan allows a delay.
 
-        Only participants with committed key-value writes are waited for. If one of them fails, this raises
+        After a commit, this waits for the plan's `awaited_participants`. If one of them fails, it raises
         DEADLINE_EXCEEDED although the transaction has committed.
         """
         step = Txn(step=FINISH, id=txn_id, committed=committed)
-        if committed and plan.delay_resolution:
+        awaited = plan.awaited_participants() if committed else []
+        if committed and plan.delay_resolution and not awaited:
             for shard in plan.participants:
                 self._resolver.add(shard, step)
             return
         futures = {shard: self.send(shard, step, self._context.deadline(None)) for shard in plan.participants}
-        if not committed:
-            return
-        # Key-value reads do not check for intents, so those writes must be applied before the caller continues.
-        kv_shards = {self.shard_of(op.key) for op in plan.ops if op.layer == "kv"}
-        for shard in kv_shards & futures.keys():
+        for shard in awaited:
             outcome = await futures[shard]
             if isinstance(outcome, TenfoldError):
-                raise TenfoldError(
-                    Code.DEADLINE_EXCEEDED,
-                    f"the transaction committed, but some of its keys are not visible yet: {outcome.message}",
-                )
+                raise _not_visible_error(outcome)
 
     async def _find_token(
         self, shard: int, token: bytes, deadline: float, kind: RequestKind = LINEARIZABLE_QUERY
@@ -437,6 +465,16 @@ class Coordinator:
         if reply_bytes > BATCHED_REPLY_BYTES_MAX:
             return query_unbatched(self._context, shard, kind, body, deadline)
         return self._context.send(shard, kind, body, len(body), deadline, reply_bytes=reply_bytes).future
+
+
+def _has_group(op: TxnOp) -> bool:
+    """Return whether an operation sends a message that has a group."""
+    return op.layer == "queue" and bool(QueueOp.FromString(op.body).group)
+
+
+def _not_visible_error(cause: TenfoldError) -> TenfoldError:
+    problem = "the transaction committed, but some of its keys or messages are not visible yet"
+    return TenfoldError(Code.DEADLINE_EXCEEDED, f"{problem}: {cause.message}")
 
 
 def _succeeded(outcome: StepOutcome) -> TypeGuard[TxnResult]:

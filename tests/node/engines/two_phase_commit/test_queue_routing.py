@@ -1,11 +1,14 @@
 """Every way to send to a queue with partitions chooses the partition as `Queue.send` does."""
 
+from unittest.mock import AsyncMock
+
 import pytest
 
 from tenfold.client.queue import build_queue_op
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.proto.gen.queue_pb2 import QueueOp
 from tests.node.cluster_world import ClusterWorld
+from tests.node.engines.two_phase_commit.delivery_world import DeliveryWorld, name_in
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.long]
 
@@ -122,3 +125,41 @@ async def test_an_outdated_receipt_is_not_mistaken_for_an_outdated_route():
                 await transaction.send("steps", "x", group="a")
                 await transaction.ack(job)
         assert raised.value.code is Code.CONDITION_FAILED
+
+
+async def send_with_key(client, queue, key, **options):
+    async with client.transaction(**options) as transaction:
+        await transaction.put(key, "x")
+        await transaction.send(queue, "first", group="g")
+
+
+async def test_a_commit_fails_if_its_message_has_not_reached_its_queue(monkeypatch):
+    """The group's next message would overtake it."""
+    async with DeliveryWorld() as world, world.client() as client:
+        primary = max(shard for shard in range(1, SHARDS + 1) if world.leader(shard).config.node != world.victim)
+        assert primary > world.lost
+        queue = name_in(world.lost, "queue")
+        await client.queue.create(queue, fifo=True)
+        resolve = client.txn._resolve_intents
+
+        async def crash_and_resolve(plan, txn_id, committed):
+            await world.crash(world.victim)
+            await resolve(plan, txn_id, committed)
+
+        monkeypatch.setattr(client.txn, "_resolve_intents", crash_and_resolve)
+        with pytest.raises(TenfoldError, match="committed, but some of its keys or messages") as raised:
+            await send_with_key(client, queue, name_in(primary, "key"))
+        assert not raised.value.definite
+
+
+async def test_a_repetition_with_a_token_applies_the_message_of_the_first_attempt(monkeypatch):
+    async with ClusterWorld(nodes=1, shards=SHARDS) as world, world.client() as client:
+        queue, key = name_in(1, "queue"), name_in(SHARDS, "key")
+        await client.queue.create(queue, fifo=True)
+        with monkeypatch.context() as patch:
+            patch.setattr(client.txn, "_resolve_intents", AsyncMock(side_effect=TenfoldError(Code.UNKNOWN_OUTCOME)))
+            with pytest.raises(TenfoldError):
+                await send_with_key(client, queue, key, token="once")
+        await send_with_key(client, queue, key, token="once")
+        await client.queue.send(queue, "second", group="g")
+        assert [message.body for message in await client.queue.receive(queue, count=9)] == [b"first", b"second"]
