@@ -56,7 +56,7 @@ async def watch(
             note(INVITATION)
             note("Ctrl-C ends them with a verdict.")
         await _run_and_show(watcher, JsonLines(screen) if for_dashboard else choose_display(screen), screen)
-        watcher.write_history(results / HISTORY)
+        _write_history(watcher, results)
     return print_verdict(_check_and_report(results, watcher), output, results / REPORT)
 
 
@@ -76,13 +76,23 @@ async def _start(stack: AsyncExitStack, directory: Path, *, for_dashboard: bool)
 
 
 def _create_results(out: Path | None) -> Path:
+    """Create the directory with an empty history, because another run would take an empty directory for its own."""
     try:
-        results = create_run_directory(out, time.strftime("watch-%Y%m%d-%H%M%S"))
+        while True:
+            results = create_run_directory(out, time.strftime("watch-%Y%m%d-%H%M%S"))
+            with suppress(FileExistsError):  # Another watcher has just taken it.
+                (results / HISTORY).touch(exist_ok=False)
+                return results
     except OSError as error:
         raise invalid("out", f"{error.filename}: {error.strerror}") from None
-    if not os.access(results, os.W_OK):
-        raise invalid("out", f"{results} is not writable")
-    return results
+
+
+def _write_history(watcher: Watcher, results: Path) -> None:
+    """A failure gives the exit code of `unknown`, because 1 means a violation."""
+    try:
+        watcher.write_history(results / HISTORY)
+    except OSError as error:
+        fail(Exit.UNKNOWN, f"{results / HISTORY} could not be written, so there is no verdict: {error.strerror}")
 
 
 def _stop_on_signals(watcher: Watcher) -> None:

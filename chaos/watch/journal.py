@@ -211,7 +211,7 @@ class Journal:
         events = [*_operation_events(operations.values()), *self._fault_events(), *self._moves]
         events.sort(key=lambda event: event.time)  # It is stable, so events of the same instant keep their order.
         encoder = msgspec.json.Encoder()
-        with path.open("xb") as file:
+        with path.open("wb") as file:
             file.write(encoder.encode(header) + b"\n")
             for index, event in enumerate(events):
                 event.index = index
