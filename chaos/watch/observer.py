@@ -104,7 +104,9 @@ class Observer:
         sample = await self._sampler.sample()
         is_first = not self._nodes
         # A node that the client reaches through another one is running, but cannot be sampled.
-        self._nodes = {node.node: node for node in sample.nodes if node.node not in self._router.relays.in_use}
+        # One that has just been removed is still in this sample, although the client no longer connects to it.
+        left_out = {*self._router.relays.in_use, *self._sampler.shard_map.removed}
+        self._nodes = {node.node: node for node in sample.nodes if node.node not in left_out}
         self._members |= {node.node for node in sample.nodes if is_first or node.state is NodeState.UP}
         self._follow_nodes(sample)
         self._shards = {shard.shard: shard for shard in sample.shards}

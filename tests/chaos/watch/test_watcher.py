@@ -210,3 +210,13 @@ async def test_a_watcher_starts_during_a_partition_and_records_its_rule(tmp_path
     (fault,) = check.faults
     assert (check.result.verdict, fault.label, len(fault.cut_links)) == ("ok", "partition n2", 4)
     assert results(check)["kv-durable"] == "not-exercised"  # No write is from before the fault.
+
+
+async def test_the_removal_of_a_running_node_is_no_fault(tmp_path):
+    async with WatchWorld(tmp_path) as world, world.watching() as running:
+        await world.join("n4")
+        await running.until(lambda _: "n4" in running.watcher.observer._members, "n4 has answered")
+        await world.change(remove_member="n4")
+        await running.until(lambda _: "n4" not in running.watcher.observer._nodes, "n4 is no longer sampled")
+        check = await running.finish()
+    assert not check.faults and not [notice for notice in running.notices if "is down" in notice]
