@@ -184,11 +184,6 @@ class Observer:
         self._announce(f"The fault {rule.kind} {rule.target}{settings} is in force.", Tone.WARNING)
         return fault
 
-    @property
-    def has_stale_reads(self) -> bool:
-        """Whether a fault makes reads return old data on purpose."""
-        return any(rule.kind is Kind.STALE_READS for rule, _ in self._rules.values())
-
     # -- shards --------------------------------------------------------------------------------------------------------
 
     def is_serving(self, shard: int) -> bool:

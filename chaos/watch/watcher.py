@@ -33,7 +33,7 @@ from tenfold.chaos.watch.stores import (
 )
 from tenfold.client.client import Client
 from tenfold.client.core.tasks import cancel_and_wait
-from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.errors import TenfoldError
 
 DEADLINE_S = 5.0
 """The deadline that the watcher's client should have. It outlasts an election, and bounds the wait at the end."""
@@ -123,7 +123,7 @@ class Watcher:
 
     def _create_lanes(self) -> Iterator[Lane]:
         client, names, shards = self._client, self.names, self._router.shards
-        context = LaneContext(self._journal, self.stopping, self._confirm_absence, self._announce)
+        context = LaneContext(self._journal, self.stopping, self._ownership.require_unfenced, self._announce)
         rng = Random(names.id)
         key_pause_s = max(KEY_PAUSE_S_MIN, shards / KEY_WRITES_PER_S)
         for shard in range(1, shards + 1):
@@ -139,11 +139,6 @@ class Watcher:
         for database in (DURABLE_DATABASE, MEMORY_DATABASE):
             store = CacheStore(client, names.keys, database, shards)
             yield Lane(context, "cache", store, CACHE_PAUSE_S, rng, may_forget=database == MEMORY_DATABASE)
-
-    async def _confirm_absence(self) -> None:
-        if self.observer.has_stale_reads:
-            raise TenfoldError(Code.UNAVAILABLE, "a fault makes reads stale")
-        await self._ownership.require_unfenced()
 
     # -- running -------------------------------------------------------------------------------------------------------
 

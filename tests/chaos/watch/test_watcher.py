@@ -220,3 +220,15 @@ async def test_the_removal_of_a_running_node_is_no_fault(tmp_path):
         await running.until(lambda _: "n4" not in running.watcher.observer._nodes, "n4 is no longer sampled")
         check = await running.finish()
     assert not check.faults and not [notice for notice in running.notices if "is down" in notice]
+
+
+async def test_a_fault_of_stale_reads_hides_no_loss(tmp_path):
+    """It affects only reads that ask for stale data, which the watcher's do not."""
+    async with WatchWorld(tmp_path, nodes=1) as world:
+        world.rules = [Rule(Kind.STALE_READS, protocol="native", amount_s=1, id="stale")]
+        async with world.watching() as running:
+            await running.until_acknowledged(2)
+            keys = [entry.key async for entry in world.user.kv.scan(prefix=running.watcher.names.keys)]
+            await world.user.kv.delete(max(keys, key=lambda key: int(key.rpartition(b"/")[2])))
+            check = await running.finish()
+    assert (check.result.verdict, check.result.acknowledged_lost) == ("violation", 1)
