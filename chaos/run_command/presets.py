@@ -106,7 +106,7 @@ CLUSTER_PRESETS = (
             ("shards", 2),
             ("duration", "35s"),
             ("rounds", 1),
-            ("rate", 96),
+            ("rate", 120),
         ),
         hidden_options="load",
         quick_defaults=(("faults", "kill"),),
