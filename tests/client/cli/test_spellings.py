@@ -40,7 +40,7 @@ def test_presets_benchmarks_and_the_manual_take_both(one, other):
     def preset_of(name):
         group = get_command(compose(["chaos"])).commands["chaos"].commands["run"]
         with group.make_context("run", [name]) as context:
-            return group.resolve_command(context, group._with_preset(context, [name]))[0]
+            return group.resolve_command(context, group._with_preset(context, [name], is_quick=False))[0]
 
     assert preset_of(one) == preset_of(other)
     assert parse_names("--service", one, WRITES_BY_SERVICE) == [other]

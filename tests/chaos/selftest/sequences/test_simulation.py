@@ -90,8 +90,9 @@ def test_a_write_that_failed_under_faults_must_work_after_healing(monkeypatch, e
                 raise error
 
     def draw_round(self):
-        """Only the first sequence has the write, so no last round meets it."""
-        return iter(next(first_rounds, None) or draw_random_round(self))
+        """Only the first sequence of keys has the write, so no last round meets it."""
+        first_round = next(first_rounds, None) if self._table is kv.Keys else None
+        return iter(first_round or draw_random_round(self))
 
     draw_random_round = generator.StepGenerator.draw_round
     first_rounds = iter([[Step("increment", {"key": "n"}), Step("write")]])
