@@ -29,6 +29,7 @@ def count_orders():
 
 @pytest.mark.long
 def test_a_run_has_more_orders_than_with_independent_steps(monkeypatch):
+    monkeypatch.setattr(generator, "ROUTINE_SHARE", 0)  # The routine step is fixed, so no candidates compete for it.
     guided = count_orders()
     monkeypatch.setattr(generator, "CANDIDATES", 1)
     assert guided > 1.25 * count_orders()
