@@ -201,7 +201,7 @@ class WriteThroughCache(Pair):
     async def _read_store(self) -> dict[str, str]:
         """Return the value of each key. Raises Violated for one that a settled write has replaced."""
         stored = await self.client.kv.get_many(self._prefix + key for key in self._keys)
-        values = {key: _name_of(entry and entry.value) for key, entry in zip(self._keys, stored, strict=True)}
+        values = {key: _name_of(entry.value if entry else None) for key, entry in zip(self._keys, stored, strict=True)}
         for key, value in values.items():
             known = self._keys[key]
             if not known.is_current(value) and value not in known.earlier:

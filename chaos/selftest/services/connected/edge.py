@@ -55,7 +55,8 @@ class BucketToEdgeCache(Pair):
             self._key = f"object-{content}"  # That upload could replace the old key after any purge.
             await self.journey.pause()
         selector = {"prefix": f"{self._url}/"} if self._purges_prefix else {"url": f"{self._url}/{self._key}"}
-        await self.administer("purge", str(selector), partial(self.client.edge.purge, **selector))
+        purge = partial(self.client.edge.purge, selector.get("url", ""), prefix=selector.get("prefix", ""))
+        await self.administer("purge", str(selector), purge)
 
     def changes(self) -> Sequence[Change]:
         return [self.switch_kind_of_purge, self.recreate_route]

@@ -224,7 +224,8 @@ class TopicToSearchIndex(_SearchCopy):
 
     async def store(self, key: str, document: dict[str, str] | None) -> None:
         await asyncio.sleep(TIMESTAMP_S)
-        await self.client.stream.produce(self.name, document and msgspec.json.encode(document), key=key)
+        value = None if document is None else msgspec.json.encode(document)
+        await self.client.stream.produce(self.name, value, key=key)
 
     def note_unknown_outcome(self, key: str) -> None:
         self._unordered_keys.add(key)

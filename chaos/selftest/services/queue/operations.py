@@ -6,7 +6,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Sequence
 from types import MappingProxyType
-from typing import Any, NamedTuple
+from typing import Any, ClassVar, NamedTuple
 
 from tenfold.chaos.selftest.sequences.dice import FLAG, Maybe, around, count_back, expand, payload, recent
 from tenfold.chaos.selftest.sequences.replies import Incomparable
@@ -62,7 +62,7 @@ class QueueTable(Table):
     """What the tables of queues share."""
 
     service = "queue"
-    opening = ("create",)
+    opening: ClassVar[tuple[str, ...]] = ("create",)
     normalisers = MappingProxyType(
         {
             **dict.fromkeys(("id", "due", "age", "oldest")),  # They are shard times.
