@@ -204,9 +204,10 @@ async def prune_obsolete_rows(host: EngineHost) -> None:
         with log_and_skip_errors("obsolete rows of objects were not deleted", shard=replica.shard):
             wall_ms = host.node.ports.clock.wall_ms()
             if (sql := local_sql(replica)) and _needs_pruning(sql, wall_ms):
+                blob = (await host.client()).blob  # This loads the client first, as the import thread does.
                 from tenfold.node.engines.blob.garbage import advance_floor
 
-                await advance_floor((await host.client()).blob, replica.shard, wall_ms)
+                await advance_floor(blob, replica.shard, wall_ms)
 
 
 def _needs_pruning(sql: Execute, wall_ms: int) -> bool:

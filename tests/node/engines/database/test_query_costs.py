@@ -8,7 +8,9 @@ import pytest
 
 from tenfold.cluster.errors import TenfoldError
 from tenfold.node.engines import blob, queue
+from tenfold.node.engines.blob.background import _needs_pruning
 from tenfold.node.engines.blob.referenced import reference_pages, version_pages
+from tenfold.node.engines.blob.references import UPLOAD_GRACE_MS
 from tenfold.node.engines.queue.retention import find_queues_to_expire
 from tenfold.proto.gen.queue_pb2 import QueueQuery, QueueSettings
 from tenfold.proto.gen.txn_pb2 import TxnOp
@@ -147,6 +149,7 @@ REQUESTS = {
         "backlog", peek={"count": 1, "after_due": 2 * HOUR_MS, "after_id": shard.last_id}
     ),
     "look for expired messages": lambda shard: find_queues_to_expire(shard.sql, "", shard.now_ms),
+    "look for rows to prune": lambda shard: _needs_pruning(shard.sql, CLIENT_MS + 2 * UPLOAD_GRACE_MS),
     "get the oldest version": lambda shard: shard.ask_blob("GET", "versions", key="key", version=shard.oldest.version),
     "get the oldest generation": lambda shard: shard.ask_blob(
         "GET", "versions", key="key", generation=shard.oldest.generation
