@@ -270,6 +270,10 @@ def test_a_hole_in_kafkas_exactly_once_shows_as_a_duplicate(name):
     find_bug(name, 12.0, range(1, 17), because="delivered twice")
 
 
+RARELY_FOUND = ("chunks-are-not-synced", "moves-do-not-wait", "fragments-pile-up")
+"""If the recorded seed of one of these is stale, the search takes many minutes."""
+
+
 @pytest.mark.parametrize(
     ("name", "workload"),
     [
@@ -280,7 +284,7 @@ def test_a_hole_in_kafkas_exactly_once_shows_as_a_duplicate(name):
         long("quorums-are-one-too-small", "sql"),
         long("deletions-leave-no-trace", "search"),
         *(
-            (extended if bug.name in ("chunks-are-not-synced", "moves-do-not-wait") else long)(bug.name, "blob")
+            (extended if bug.name in RARELY_FOUND else long)(bug.name, "blob")
             for bug in CATALOGUE.values()
             if bug.workload == "blob"
         ),
