@@ -24,7 +24,7 @@ SPRINT_S_MAX = 10.0
 
 
 class HostSharing:
-    """`workloads` includes the runners of the scenarios and of the sequences. Without the latter, nobody rests."""
+    """`workloads` includes the runners of the scenarios and of the sequences. Without sequences, none pauses."""
 
     def __init__(self, workloads: Sequence[BaseWorkload], recorder: Recorder) -> None:
         self._recorder = recorder

@@ -148,7 +148,7 @@ def story_lines(check: CheckResult) -> list[str]:
 
 
 def _stories(check: CheckResult, *, whole_programs: bool = False) -> list[list[str]]:
-    """Return the lines of each story. Of those with the same guarantee and headline, only the first is told.
+    """Return the lines of each story. Of those with the same guarantee and headline, only the first is shown.
 
     Every service has its first story before any has its second.
     """
@@ -161,8 +161,8 @@ def _stories(check: CheckResult, *, whole_programs: bool = False) -> list[list[s
                 if witness.program and not whole_programs:  # The excerpt does not say how the replies differ.
                     lines.append(f"  # {one_line(witness.text)}")
                 stories.setdefault((witness.guarantee, witness.headline), lines)
-    told = by_turns(stories, itemgetter(0))[: REPORT_FINDINGS_MAX if whole_programs else SUMMARY_FINDINGS_MAX]
-    return [stories[key] for key in told]
+    shown = by_turns(stories, itemgetter(0))[: REPORT_FINDINGS_MAX if whole_programs else SUMMARY_FINDINGS_MAX]
+    return [stories[key] for key in shown]
 
 
 def _violations_by_turns(check: CheckResult) -> list[str]:
