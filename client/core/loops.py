@@ -16,7 +16,7 @@ import sys
 from collections.abc import Collection
 from enum import Enum, auto
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
-from opcode import opname
+from opcode import opmap, opname
 from types import CodeType, FrameType
 
 _FINISHES_WITH_ITERATOR = ("END_FOR", "END_ASYNC_FOR", "END_SEND", "POP_ITER", "DELETE_")
@@ -71,7 +71,7 @@ class ProgramLoop:
             if opname[code.co_code[offset]] == "FOR_ITER":
                 statements[code] = offset
             is_wrapper = code.co_flags & CO_GENERATOR or code.co_name in _PASSES_ITEMS_ON
-            if not is_wrapper and (code in statements or code.co_exceptiontable or code.co_flags & CO_COROUTINE):
+            if not is_wrapper and (code in statements or _handles_exceptions(code) or code.co_flags & CO_COROUTINE):
                 break
             frame = frame.f_back
         self.requested_at, self._statements = requested_at, statements
@@ -117,6 +117,12 @@ class ProgramLoop:
 
 def _is_generator(frame: FrameType) -> bool:
     return bool(frame.f_code.co_flags & (CO_GENERATOR | CO_ASYNC_GENERATOR))
+
+
+def _handles_exceptions(code: CodeType) -> bool:
+    """Return whether `code` has a `try` or `with` statement."""
+    # From Python 3.12, a function with a comprehension has an exception table too.
+    return bool(code.co_exceptiontable) and opmap["PUSH_EXC_INFO"] in code.co_code[::_INSTRUCTION_BYTES]
 
 
 def _ends_handler(frame: FrameType) -> bool:
