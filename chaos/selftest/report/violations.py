@@ -144,7 +144,9 @@ def _explain(guarantee: str, case: Case, case_count: int) -> Explanation:
     ]
     text = shorten(SEEN_AT.sub("", witness.text.removeprefix(f"{service_of(guarantee)}: ")), TEXT_CHARACTERS_MAX)
     if witness.headline and not witness.program:  # The text alone is then too technical.
-        text = f"{witness.headline}: {text.removeprefix(f'{witness.invariant}: ')}"
+        label, _, rest = text.partition(": ")
+        is_redundant = label == witness.invariant or label.lower() in witness.headline.lower()
+        text = f"{witness.headline}: {rest if rest and is_redundant else text}"
     others = " (one of several cases)" if case_count > 1 else ""
     return Explanation(
         guarantee,

@@ -67,6 +67,17 @@ def test_a_loss_names_its_calls_and_only_the_faults_of_nodes_between_them():
     ) in screen.partition("kv-durable was violated")[2]
 
 
+@pytest.mark.parametrize(
+    ("story", "beginning"),
+    [
+        (LOST, "kv-durable was violated: An acknowledged write was lost: put by"),
+        ("0-1 put a 1 | 2-3 put b 2 | 4-5 get a 1 | 8-9 get b 2 final", "Key k is not linearizable: no order"),
+    ],
+)
+def test_an_explanation_does_not_repeat_its_headline(story, beginning):
+    assert beginning in " ".join(last_screen(check_of(story)).split())
+
+
 def test_a_group_explains_its_violation_with_its_own_faults():
     group = check_of(LOST)
     screen = last_screen(replace(group, faults=(), witnesses=list, groups={"first": group}))
