@@ -158,7 +158,8 @@ class SideChecks:
                 if not 0 <= extra_increments <= in_doubt:
                     self._report(
                         DURABLE if extra_increments < 0 else APPLIED_ONCE,
-                        f"{key} went from {count} to {new_count}, with {in_doubt} increments of unknown outcome",
+                        f"an increment of {key} returned {new_count} after the counter had reached {count} "
+                        f"(increments of unknown outcome: {in_doubt})",
                     )
                 in_doubt = max(0, in_doubt - extra_increments)
                 count = new_count

@@ -110,7 +110,7 @@ class _Picture:
         story.append(f"Its TTL of {ttl} ended at {format_time(expiry.due_ns / 1e9)}.")
         story.append(f"The lock was free {delay} later, and B got it with token {successor.token}.")
         if refused:
-            story.append(f"A wrote again at {format_time(refused[0].invoked_ns / 1e9)}, and was refused.")
+            story.append(f"A wrote again, and was refused at {format_time(refused[0].done_ns / 1e9)}.")
         chart = LaneChart(title, [lane for lane in lanes if lane.spans], list(LEGEND), [], start=start_s, end=end_s)
         return element("article.lease", element("h3", title), element("p", " ".join(story)), self._page.chart(chart))
 
