@@ -8,7 +8,6 @@ from tenfold.chaos.selftest.services.stream.kafka.protocol import decode_respons
 from tenfold.node.protocols.kafka.messages import ApiKey
 
 TIMEOUT = timedelta(seconds=30)
-LIST_TRANSACTIONS = 66
 VERSIONS = {
     ApiKey.PRODUCE: 11,
     ApiKey.FETCH: 12,
@@ -40,7 +39,10 @@ VERSIONS = {
     ApiKey.OFFSET_DELETE: 0,
     ApiKey.CONSUMER_GROUP_HEARTBEAT: 1,
     ApiKey.CONSUMER_GROUP_DESCRIBE: 1,
-    LIST_TRANSACTIONS: 0,
+    ApiKey.WRITE_TXN_MARKERS: 1,
+    ApiKey.DESCRIBE_PRODUCERS: 0,
+    ApiKey.DESCRIBE_TRANSACTIONS: 0,
+    ApiKey.LIST_TRANSACTIONS: 0,
 }
 """The newest versions that name topics by name and belong to the first version of the transaction protocol."""
 

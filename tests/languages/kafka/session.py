@@ -11,7 +11,7 @@ from kio.schema.errors import ErrorCode
 
 from tenfold.cluster.formats.record_batches import CONTROL, pack, read_header, split, unpack
 from tenfold.node.protocols.kafka.messages import ApiKey
-from tests.languages.kafka.connection import LIST_TRANSACTIONS, TIMEOUT, Connection, first_error, wait_for
+from tests.languages.kafka.connection import TIMEOUT, Connection, first_error, wait_for
 
 LATEST, EARLIEST, MAX_TIMESTAMP = -1, -2, -3
 TOPIC_RESOURCE = 2
@@ -235,7 +235,7 @@ class Session:
 
     def await_markers(self, name):
         def ending():
-            response = self.call(LIST_TRANSACTIONS, state_filters=("PrepareCommit", "PrepareAbort"))
+            response = self.call(ApiKey.LIST_TRANSACTIONS, state_filters=("PrepareCommit", "PrepareAbort"))
             return [row.transactional_id for row in response.transaction_states]
 
         if self.is_real and name:

@@ -26,7 +26,9 @@ from tests.waiting import until
 
 NOT_PROVOKED = {
     # `GroupCoordinator.validateGroupStatus` and `TransactionStateManager`, while a coordinator starts or stops
-    "COORDINATOR_LOAD_IN_PROGRESS": "JoinGroup OffsetCommit OffsetFetch AddPartitionsToTxn AddOffsetsToTxn EndTxn",
+    "COORDINATOR_LOAD_IN_PROGRESS": (
+        "JoinGroup OffsetCommit OffsetFetch AddPartitionsToTxn AddOffsetsToTxn EndTxn ListTransactions"
+    ),
     "COORDINATOR_NOT_AVAILABLE": "JoinGroup Heartbeat OffsetFetch ListGroups",
     # `ReplicaManager`, with a failed disk
     "KAFKA_STORAGE_ERROR": "Produce Fetch",
@@ -97,6 +99,13 @@ def use_partition(s, topic):
     s.list_offset(topic, LATEST)
     s.delete_records(topic, 0)
     s.call(ApiKey.OFFSET_FOR_LEADER_EPOCH, topics=[{"topic": topic, "partitions": [{"leader_epoch": 0}]}])
+    s.call(ApiKey.DESCRIBE_PRODUCERS, topics=[{"name": topic, "partition_indexes": [0]}])
+
+
+def abort_on_a_follower(s, topic):
+    """Only a broker that has a replica of the partition says that it is not the leader."""
+    marker = {"producer_id": 1, "topics": [{"name": topic, "partition_indexes": [0]}]}
+    s.call(ApiKey.WRITE_TXN_MARKERS, markers=[marker])
 
 
 def use_membership(s, member):
@@ -123,6 +132,7 @@ def ask_the_wrong_coordinator(s, member, producer):
     s.call(ApiKey.CONSUMER_GROUP_DESCRIBE, group_ids=(group,))
     s.call(ApiKey.CONSUMER_GROUP_HEARTBEAT, group_id=group, member_id="a", member_epoch=-1)
     s.commit_as(producer, member, "local", 1)
+    s.call(ApiKey.DESCRIBE_TRANSACTIONS, transactional_ids=(producer["transactional_id"],))
     use_transaction(s, producer)
 
 
@@ -204,6 +214,7 @@ def test_kafka_returns_the_errors_that_tenfold_injects(tmp_path):
             create_assigned_topic(patient, topic, replicas)
         for topic in "local", "remote", "missing":
             use_partition(s, topic)
+        abort_on_a_follower(other, "both")
         s.produce("local", batch(1000, value=bytes(1 << 20)))
         member = patient.join("group")
         ask_the_wrong_coordinator(other, member, patient.init("elsewhere"))

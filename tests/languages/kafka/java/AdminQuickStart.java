@@ -17,6 +17,7 @@ import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.acl.AclBindingFilter;
 import org.apache.kafka.common.config.ConfigResource;
 import org.apache.kafka.common.errors.TopicExistsException;
+import org.apache.kafka.common.errors.TransactionalIdNotFoundException;
 import org.apache.kafka.common.errors.UnsupportedVersionException;
 import org.apache.kafka.common.quota.ClientQuotaFilter;
 
@@ -29,9 +30,10 @@ public class AdminQuickStart {
                 round(admin, "before");
                 expectUnsupported("DESCRIBE_ACLS", admin.describeAcls(AclBindingFilter.ANY).values());
                 expectUnsupported("DESCRIBE_CLIENT_QUOTAS", admin.describeClientQuotas(ClientQuotaFilter.all()).entities());
-                expectUnsupported("LIST_TRANSACTIONS", admin.listTransactions().all());
-                expectUnsupported("DESCRIBE_TRANSACTIONS", admin.describeTransactions(List.of("none")).all());
-                expectUnsupported("DESCRIBE_LOG_DIRS", admin.describeLogDirs(List.of(1)).allDescriptions());
+                QuickStart.expect(0, admin.listTransactions().all().get().size());
+                var unknown = errorOf(admin.describeTransactions(List.of("none")).all());
+                QuickStart.expect(TransactionalIdNotFoundException.class, unknown.getClass());
+                QuickStart.expect(1, admin.describeLogDirs(List.of(1)).allDescriptions().get().get(1).size());
                 QuickStart.awaitKill();
                 round(admin, "after");
             }
