@@ -30,7 +30,8 @@ public class AdminQuickStart {
                 round(admin, "before");
                 expectUnsupported("DESCRIBE_ACLS", admin.describeAcls(AclBindingFilter.ANY).values());
                 expectUnsupported("DESCRIBE_CLIENT_QUOTAS", admin.describeClientQuotas(ClientQuotaFilter.all()).entities());
-                QuickStart.expect(0, admin.listTransactions().all().get().size());
+                var fenced = admin.listTransactions().all().get().stream().map(row -> row.transactionalId() + " " + row.state());
+                QuickStart.expect(List.of("before Empty"), fenced.toList());
                 var unknown = errorOf(admin.describeTransactions(List.of("none")).all());
                 QuickStart.expect(TransactionalIdNotFoundException.class, unknown.getClass());
                 QuickStart.expect(1, admin.describeLogDirs(List.of(1)).allDescriptions().get().get(1).size());
