@@ -67,7 +67,7 @@ def test_killing_all_nodes_loses_nothing_even_without_syncs(tmp_path):
 def test_a_real_loss_is_a_violation_and_is_called_expected_only_if_the_options_cause_it(tmp_path, options, is_expected):
     exit_code, result, page = run_chaos(tmp_path, f"{options} --rounds 1")
     assert exit_code == 1 and result["acknowledged_lost"] > 0 and "faults_not_run" not in result
-    assert "Every lost write" in page and ("This was to be expected" in page) == is_expected
+    assert "<h2>Lost writes</h2>" in page and ("This was to be expected" in page) == is_expected
 
 
 LEDGER_PROGRAM = """

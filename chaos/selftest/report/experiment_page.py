@@ -95,7 +95,7 @@ def write_experiment_report(path: Path, history: History, check: CheckResult, ti
         faults_section(page, history.header.cluster.get("nodes", ()), node_faults),
         guarantees_section(check.guarantees),
         timeline_section(history, check.timeline),
-        lost_writes_section(page, check.lost_writes, node_faults),
+        lost_writes_section(page, check, node_faults),
         _violations_section(page, replace(check, faults=faults), witnesses, situation_events(history)),
         recoveries if may_blame_recovery else None,
         *check.page_sections(page),

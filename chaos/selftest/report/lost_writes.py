@@ -10,6 +10,7 @@ from tenfold.chaos.base.report.markup import (
     Html,
     details,
     element,
+    format_count,
     format_duration,
     format_time,
     omission,
@@ -19,8 +20,10 @@ from tenfold.chaos.base.report.markup import (
 )
 from tenfold.chaos.base.report.page import Lane, LaneChart, LegendEntry, Page, Span
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
+from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.history import Operation
 
+TITLE = "Lost writes"
 ROWS_MAX = 500
 TEXT_CHARACTERS_MAX = 80
 BAR_GAP_NS = 1_000_000_000
@@ -28,25 +31,39 @@ BAR_GAP_NS = 1_000_000_000
 LOST = LegendEntry("acknowledged, and then lost", "bad", emphasis=True)
 
 
-def lost_writes_section(page: Page, lost_writes: Sequence[Operation], faults: Sequence[FaultPeriod]) -> Html | None:
-    """Return a chart with a lane for each shard that lost writes, and their list, or None if none was lost."""
-    if not lost_writes:
-        return None
-    writes = sorted(lost_writes, key=lambda write: write.done_ns)
+def lost_writes_section(page: Page, check: CheckResult, faults: Sequence[FaultPeriod]) -> Html | None:
+    """Return a chart with a lane for each shard that lost writes, and their list, or None if none was lost.
+
+    Some checks, such as probes, only count what was lost. The section says how many writes it therefore lacks.
+    """
+    writes = sorted(check.lost_writes, key=lambda write: write.done_ns)
+    undrawn = _explain_undrawn(check.result.acknowledged_lost - len(writes))
+    if not writes:
+        return section(TITLE, undrawn) if undrawn else None
     by_shard = defaultdict(list)
     for write in writes:
         by_shard[write.shard or 0].append(write)
     lanes = [Lane(f"shard {shard}" if shard else "writes", _bars(by_shard[shard])) for shard in sorted(by_shard)]
     rows = [_row(write, faults) for write in writes[:ROWS_MAX]]
     return section(
-        "Lost writes",
+        TITLE,
         "Each bar covers the time in which these writes were acknowledged. A shaded band is a fault.",
         page.chart(LaneChart("When the lost writes were acknowledged", lanes, [LOST])),
+        element("p.muted", undrawn) if undrawn else None,
         details(
-            "Every lost write",
+            "The lost writes in the chart" if undrawn else "Every lost write",
             table(["acknowledged", "key", "value", "next fault"], rows),
             omission(len(rows), len(writes), "writes"),
         ),
+    )
+
+
+def _explain_undrawn(count: int) -> str:
+    if count <= 0:
+        return ""
+    return (
+        f"{format_count(count, 'lost write')} cannot be drawn, because some checks do not report when a write was "
+        "acknowledged. The list of violations below describes what those checks found."
     )
 
 

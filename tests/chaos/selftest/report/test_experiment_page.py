@@ -1,5 +1,7 @@
 """The reports of `chaos run`, from histories whose faults and violations are known."""
 
+import re
+
 import pytest
 
 from tenfold.bench.internal.report_size import BYTES_TARGET, measure_report
@@ -7,7 +9,9 @@ from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_fault_periods
 from tenfold.chaos.selftest.checkers.outages import find_fault_outages
 from tenfold.chaos.selftest.checkers.register import check_registers
+from tenfold.chaos.selftest.checkers.result import Witness
 from tenfold.chaos.selftest.history import History, Operation, make_header
+from tenfold.chaos.selftest.report.experiment_page import write_experiment_report
 from tenfold.chaos.selftest.report.operation_series import POINTS_MAX, throughput_and_latency
 from tenfold.chaos.selftest.report.summary import write_report
 from tenfold.cluster.telemetry.events import LEADER_ELECTED, create_event
@@ -15,6 +19,7 @@ from tests.chaos.base.report.reports import (
     HOSTILE,
     STALE_READ,
     START_S,
+    ReportReader,
     register_history,
     sample,
     step,
@@ -54,6 +59,25 @@ def test_a_violation_is_drawn_as_the_operations_that_prove_it(tmp_path):
     assert chart["stepTimes"] == [0, 1, 4, 5, 8, 9]
     (kill,) = chart["bands"]
     assert spans[1]["end"] < kill["start"] < kill["end"] < spans[2]["start"]
+
+
+@pytest.mark.parametrize(
+    ("final_read", "lost_by_probes", "expected_parts"),
+    [
+        ("b 2", 0, []),
+        ("a 1", 0, ["Lost writes", "Every lost write"]),
+        ("b 2", 1, ["Lost writes", "1 lost write cannot be drawn"]),
+        ("a 1", 2, ["Lost writes", "2 lost writes cannot be drawn", "The lost writes in the chart"]),
+    ],
+)
+def test_the_page_accounts_for_every_lost_write(tmp_path, final_read, lost_by_probes, expected_parts):
+    history = register_history(f"0-1 put a 1 | 2-3 put b 2 | 8-9 get {final_read} final")
+    witnesses = [Witness("a counter went back")] * lost_by_probes
+    check = check_registers(history, tmp_path / "history.jsonl").with_findings(witnesses, [], lost=lost_by_probes)
+    write_experiment_report(tmp_path / "report.html", history, check, ClusterTimeline(START_S))
+    text = ReportReader(tmp_path / "report.html").text
+    parts = r"Lost writes|Every lost write|\d+ lost writes? cannot be drawn|The lost writes in the chart"
+    assert re.findall(parts, text) == expected_parts
 
 
 def test_a_key_stays_text_in_html(tmp_path):
