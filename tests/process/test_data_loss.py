@@ -60,7 +60,6 @@ def test_killing_all_nodes_loses_nothing_even_without_syncs(tmp_path):
     [
         ("--faults power --no-sync", True),
         ("--faults wipe --replicas 1", True),
-        pytest.param("--faults power --bug no-fsync", False, marks=pytest.mark.extended),
         pytest.param("--faults power --workload blob --bug chunks-are-not-synced", False, marks=pytest.mark.extended),
     ],
 )
@@ -68,6 +67,18 @@ def test_a_real_loss_is_a_violation_and_is_called_expected_only_if_the_options_c
     exit_code, result, page = run_chaos(tmp_path, f"{options} --rounds 1")
     assert exit_code == 1 and result["acknowledged_lost"] > 0 and "faults_not_run" not in result
     assert "<h2>Lost writes</h2>" in page and ("This was to be expected" in page) == is_expected
+
+
+@pytest.mark.extended
+def test_a_log_that_is_never_synced_loses_writes_or_is_quarantined_after_a_power_cut(tmp_path):
+    """A node notices the loss if its sync mark survives the cut. If a majority does, no write can be read back."""
+    exit_code, result, page = run_chaos(tmp_path, "--faults power --bug no-fsync --rounds 3")
+    assert result["verdict"] == "violation" and "This was to be expected" not in page
+    if result["acknowledged_lost"]:
+        assert exit_code == 1 and "<h2>Lost writes</h2>" in page
+    else:
+        (recovery,) = (row for row in result["guarantees"] if row["name"] == "cluster-recovers")
+        assert recovery["result"] == "violated" and "quarantined its replica" in recovery["evidence"]
 
 
 LEDGER_PROGRAM = """
