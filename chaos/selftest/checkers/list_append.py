@@ -251,7 +251,8 @@ def check_lists(history: History, path: Path, *, isolation: Isolation) -> CheckR
     unread = {of_key.key for of_key in lists if of_key.final_read is None}
     commits = [op for op in history.operations if op.type == "ok" and _parse_plan(op).written_keys]
     verified = [commit for commit in commits if unread.isdisjoint(_parse_plan(commit).written_keys)]
-    unverified = len(commits) - len(verified)
+    settled = losses.keys() | {commit.invoked for commit in verified}  # One list can prove that a commit was lost.
+    unverified = sum(commit.invoked not in settled for commit in commits)
     undecided = [f"the lists of {unverified} commits were not read at the end"] if unverified else []
     faults = NodeFaults(history)
     surviving = faults.count_before(verified)

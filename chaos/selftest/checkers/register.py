@@ -103,7 +103,7 @@ def check_registers(
         DURABLE_CLAIM if missing_keys is None else CACHE_CLAIM,
         acknowledged=durability.acknowledged,
         lost=len(losses),
-        unverified=sum(len(model.acknowledged_writes(operations)) for operations in unverified),
+        unverified=sum(len(_other_writes(operations, lost)) for operations in unverified),
         keys=len(by_key),
         linearizable=order.is_linearizable if by_key else None,
         violations=witnesses,
@@ -114,7 +114,7 @@ def check_registers(
         ],
         proofs=chain(
             _counterexample_sections(counterexamples),
-            _lost_writes_section(lost[:LOST_WRITES_SHOWN_MAX]),
+            _lost_writes_section(list(lost.values())[:LOST_WRITES_SHOWN_MAX]),
         ),
     )
     return replace(
@@ -163,11 +163,13 @@ def _check_order(
 
 def _with_rollbacks(
     history: History, lost: Iterable[model.LostWrite], broken_keys: Iterable[list[Operation]]
-) -> list[model.LostWrite]:
-    """Add the rolled-back writes of keys that are not linearizable to those that the final reads missed."""
+) -> dict[int, model.LostWrite]:
+    """Add the rolled-back writes of keys that are not linearizable to those that the final reads missed.
+
+    The result is indexed by the invocation of each write, so that it has a write only once.
+    """
     rollbacks = (find_rolled_back_writes(history, model.acknowledged_writes(operations)) for operations in broken_keys)
-    once_per_write = {loss.write.invoked: loss for loss in chain(lost, *rollbacks)}
-    return list(once_per_write.values())
+    return {loss.write.invoked: loss for loss in chain(lost, *rollbacks)}
 
 
 def _split_unread(
@@ -214,7 +216,7 @@ def _has_changed_leader(history: History, cas: Operation) -> bool:
 
 
 def _describe_losses(
-    lost: Iterable[model.LostWrite], wiped: Iterable[list[Operation]], without_data: Iterable[list[Operation]]
+    lost: Mapping[int, model.LostWrite], wiped: Iterable[list[Operation]], without_data: Iterable[list[Operation]]
 ) -> list[Witness]:
     """Return a witness for each lost write, whose first operation is that write.
 
@@ -225,15 +227,20 @@ def _describe_losses(
         text = f"lost: {model.describe(write)}, key {write.key}{reason}"
         return Witness(text, (write, proof), headline="An acknowledged write was lost")
 
-    losses = [witness(write, proof) for write, proof in lost]
+    losses = [witness(write, proof) for write, proof in lost.values()]
     for operations in wiped:
         reason = f"; no replica of shard {operations[0].shard} is left"
-        losses += [witness(write, write, reason) for write in model.acknowledged_writes(operations)]
+        losses += [witness(write, write, reason) for write in _other_writes(operations, lost)]
     for operations in without_data:
         final_read = operations[-1]
         newest = max(model.acknowledged_writes(operations), key=lambda write: write.version or 0, default=final_read)
         losses.append(Witness(f"lost: no node has the data of {final_read.key}", (newest, final_read)))
     return losses
+
+
+def _other_writes(operations: list[Operation], lost: Mapping[int, model.LostWrite]) -> list[Operation]:
+    """Return a key's acknowledged writes without the lost ones, since a rollback needs no final read to be proved."""
+    return [write for write in model.acknowledged_writes(operations) if write.invoked not in lost]
 
 
 def _assess_durability(

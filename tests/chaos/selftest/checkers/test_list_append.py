@@ -66,6 +66,11 @@ def test_what_both_levels_forbid(story, reason):
         assert reason in violations[0] if reason else not violations
 
 
+def test_a_lost_commit_with_an_unread_list_is_not_also_unverified():
+    result = check(parse("0-1 x+1 y+2 | 2-3 y+3 | 4-5 x= final")).result
+    assert (result.acknowledged, result.acknowledged_lost, result.acknowledged_unverified) == (2, 1, 1)
+
+
 def test_only_snapshot_isolation_allows_write_skew():
     operations = parse("0-2 x= y= x+1 | 1-3 x= y= y+2")
     assert [bool(check(operations, isolation).violations) for isolation in Isolation] == [True, False]

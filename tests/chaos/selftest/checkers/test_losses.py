@@ -43,6 +43,15 @@ def test_unread_writes_are_lost_only_if_their_own_shard_was_destroyed(check, wri
     assert (result.verdict, result.acknowledged_lost, result.acknowledged_unverified) == account
 
 
+@pytest.mark.parametrize(("destroyed_shard", "lost", "unverified"), [(1, 3, 0), (2, 1, 2)])
+def test_a_rolled_back_write_of_an_unread_key_is_counted_once(destroyed_shard, lost, unverified):
+    destroyed = Event(0, 10**10, NEMESIS, "info", DESTROYED, shard=destroyed_shard)
+    result = check_registers(
+        history_with("0-1 put a 1 | 2-3 put b 5 | 8-9 put c 3", POWER_CUT, destroyed), Path()
+    ).result
+    assert (result.acknowledged, result.acknowledged_lost, result.acknowledged_unverified) == (3, lost, unverified)
+
+
 def test_a_loss_in_a_power_cut_is_called_expected_only_without_syncs():
     history = history_with("0-1 put a 1", POWER_CUT)
     assert explain_loss(history, lost_writes=1) == ""
