@@ -251,9 +251,9 @@ def check_lists(history: History, path: Path, *, isolation: Isolation) -> CheckR
     unread = {of_key.key for of_key in lists if of_key.final_read is None}
     commits = [op for op in history.operations if op.type == "ok" and _parse_plan(op).written_keys]
     verified = [commit for commit in commits if unread.isdisjoint(_parse_plan(commit).written_keys)]
-    settled = losses.keys() | {commit.invoked for commit in verified}  # One list can prove that a commit was lost.
-    unverified = sum(commit.invoked not in settled for commit in commits)
-    undecided = [f"the lists of {unverified} commits were not read at the end"] if unverified else []
+    unread_commits = {commit.invoked for commit in commits} - {commit.invoked for commit in verified}
+    undecided = [f"the lists of {len(unread_commits)} commits were not read at the end"] if unread_commits else []
+    unverified = len(unread_commits - losses.keys())  # A commit's other list may have proved that it was lost.
     faults = NodeFaults(history)
     surviving = faults.count_before(verified)
     contended = faults.count_after({op.invoked: op for of_key in lists for op in of_key.contended_readers()}.values())

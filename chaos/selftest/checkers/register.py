@@ -103,7 +103,7 @@ def check_registers(
         DURABLE_CLAIM if missing_keys is None else CACHE_CLAIM,
         acknowledged=durability.acknowledged,
         lost=len(losses),
-        unverified=sum(len(_other_writes(operations, lost)) for operations in unverified),
+        unverified=sum(len(_writes_not_lost(operations, lost)) for operations in unverified),
         keys=len(by_key),
         linearizable=order.is_linearizable if by_key else None,
         violations=witnesses,
@@ -230,7 +230,7 @@ def _describe_losses(
     losses = [witness(write, proof) for write, proof in lost.values()]
     for operations in wiped:
         reason = f"; no replica of shard {operations[0].shard} is left"
-        losses += [witness(write, write, reason) for write in _other_writes(operations, lost)]
+        losses += [witness(write, write, reason) for write in _writes_not_lost(operations, lost)]
     for operations in without_data:
         final_read = operations[-1]
         newest = max(model.acknowledged_writes(operations), key=lambda write: write.version or 0, default=final_read)
@@ -238,8 +238,8 @@ def _describe_losses(
     return losses
 
 
-def _other_writes(operations: list[Operation], lost: Mapping[int, model.LostWrite]) -> list[Operation]:
-    """Return a key's acknowledged writes without the lost ones, since a rollback needs no final read to be proved."""
+def _writes_not_lost(operations: list[Operation], lost: Mapping[int, model.LostWrite]) -> list[Operation]:
+    """Return a key's acknowledged writes that are not in `lost`. Even an unread key may have rolled-back writes."""
     return [write for write in model.acknowledged_writes(operations) if write.invoked not in lost]
 
 

@@ -66,9 +66,12 @@ def test_what_both_levels_forbid(story, reason):
         assert reason in violations[0] if reason else not violations
 
 
-def test_a_lost_commit_with_an_unread_list_is_not_also_unverified():
-    result = check(parse("0-1 x+1 y+2 | 2-3 y+3 | 4-5 x= final")).result
-    assert (result.acknowledged, result.acknowledged_lost, result.acknowledged_unverified) == (2, 1, 1)
+@pytest.mark.parametrize(("final_read", "account"), [("x=", ("violation", 1, 1)), ("x=1", ("unknown", 0, 2))])
+def test_a_commit_with_an_unread_list_is_either_lost_or_unverified(final_read, account):
+    checked = check(parse(f"0-1 x+1 y+2 | 2-3 y+3 | 4-5 {final_read} final"))
+    result = checked.result
+    assert (result.verdict, result.acknowledged_lost, result.acknowledged_unverified) == account
+    assert checked.undecided == ["the lists of 2 commits were not read at the end"]
 
 
 def test_only_snapshot_isolation_allows_write_skew():

@@ -50,6 +50,7 @@ def test_a_rolled_back_write_of_an_unread_key_is_counted_once(destroyed_shard, l
         history_with("0-1 put a 1 | 2-3 put b 5 | 8-9 put c 3", POWER_CUT, destroyed), Path()
     ).result
     assert (result.acknowledged, result.acknowledged_lost, result.acknowledged_unverified) == (3, lost, unverified)
+    assert result.verdict == "violation"
 
 
 def test_a_loss_in_a_power_cut_is_called_expected_only_without_syncs():
