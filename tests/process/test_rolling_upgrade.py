@@ -86,7 +86,13 @@ def extended(*values, **options):
 @pytest.mark.parametrize(
     ("version", "workloads"),
     [
-        pytest.param("0.10.0", "kv", id="0.10.0-keys"),
+        pytest.param("0.11.0", "kv", id="0.11.0-keys"),
+        extended("0.11.0", "lock queue stream blob items", id="0.11.0-native"),
+        extended("0.11.0", "s3 redis memcached", id="0.11.0-coded-objects-and-caches"),
+        extended("0.11.0", "sqs sns kinesis kafka elastic edge", id="0.11.0-http-and-kafka"),
+        extended("0.11.0", "jobs postgres mongodb cassandra bank graph", id="0.11.0-databases"),
+        extended("0.11.0", "search zookeeper", id="0.11.0-search-and-zookeeper"),
+        extended("0.10.0", "kv", id="0.10.0-keys"),
         extended("0.10.0", "lock queue stream blob items", id="0.10.0-native"),
         extended("0.10.0", "s3 redis memcached", id="0.10.0-coded-objects-and-caches"),
         extended("0.10.0", "sqs sns kinesis kafka elastic edge", id="0.10.0-http-and-kafka"),
@@ -171,7 +177,7 @@ def test_a_rolling_upgrade_under_load_keeps_every_guarantee(old_cluster, version
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("version", ["0.10.0", "0.9.0"])
+@pytest.mark.parametrize("version", ["0.11.0", "0.10.0", "0.9.0"])
 async def test_the_cache_client_sees_no_error_during_an_upgrade(old_cluster, monkeypatch):
     monkeypatch.delenv("REDIS_URL", raising=False)
     addresses = LocalCluster.at(old_cluster).addresses
@@ -183,7 +189,8 @@ async def test_the_cache_client_sees_no_error_during_an_upgrade(old_cluster, mon
 
 @pytest.mark.extended
 @pytest.mark.parametrize(
-    ("version", "has_old_client"), [("0.10.0", True), ("0.9.0", True), ("0.8.0", True), ("0.4.0", False)]
+    ("version", "has_old_client"),
+    [("0.11.0", True), ("0.10.0", True), ("0.9.0", True), ("0.8.0", True), ("0.4.0", False)],
 )
 def test_hosts_that_talk_tls_are_upgraded_under_load(checkout, has_old_client, tmp_path):
     if reason := why_unavailable():

@@ -105,9 +105,9 @@ def data_replica(status):
     return replica
 
 
-@pytest.fixture(params=[LAST_RELEASE, "0.9.0"])
+@pytest.fixture(params=[LAST_RELEASE, "0.10.0", "0.9.0"])
 async def cluster(request, tmp_path):
-    """0.9.0 is the last release whose snapshot streams have only CRC-32."""
+    """0.10.0 is the last release without fingerprints, and 0.9.0 the last whose snapshot streams have only CRC-32."""
     checkout = check_out(request.param, tmp_path)
     directory = tmp_path / "cluster"
     try:
