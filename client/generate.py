@@ -1,9 +1,10 @@
 """Generate `client/facades.py`, which declares attributes such as `client.queue` for editors and type checkers.
 
 Services are discovered from the source, so adding one needs no registration. A service (or facade) is a class in
-`client/NAME.py` or `client/NAME/__init__.py` whose constructor takes only `ClientContext` or other services. It becomes
-the attribute `NAME` of `Client`. The constructor may be inherited, and a class that is used as a base is never a
-service. If a class `SyncQueue` exists for a service `Queue`, then `SyncClient` gets the attribute too.
+`client/NAME.py`, `client/NAME/__init__.py` or `extensions/NAME/client/__init__.py` whose constructor takes only
+`ClientContext` or other services. It becomes the attribute `NAME` of `Client`. The constructor may be inherited, and a
+class that is used as a base is never a service. If a class `SyncQueue` exists for a service `Queue`, then `SyncClient`
+gets the attribute too.
 
 Run `python -m tenfold.client.generate` to rewrite the file. With `--check`, it only fails if the file is outdated.
 """
@@ -14,9 +15,11 @@ import ast
 import sys
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
-from pathlib import Path
 
-CLIENT_DIRECTORY = Path(__file__).resolve().parent
+from tenfold.cluster import extensions
+from tenfold.cluster.extensions import Part
+
+CLIENT_DIRECTORY = extensions.ROOT / Part.CLIENT.value
 OUTPUT_PATH = CLIENT_DIRECTORY / "facades.py"
 USAGE_ERROR = 64  # the exit code EX_USAGE of sysexits.h
 
@@ -41,7 +44,7 @@ class Facades:
 ASYNC_PROPERTY = """
     @cached_property
     def {attribute}(self) -> {class_name}:
-{docstring}        from tenfold.client.{attribute} import {class_name}
+{docstring}        from {module} import {class_name}
 
         return {class_name}({arguments})
 """
@@ -59,7 +62,7 @@ class SyncFacades:
 SYNC_PROPERTY = """
     @property
     def {attribute}(self) -> {class_name}:
-{docstring}        from tenfold.client.{module} import {class_name}
+{docstring}        from {module} import {class_name}
 
         client, loop = self._require_connection()
         return {class_name}(client.{attribute}, loop)
@@ -70,37 +73,39 @@ SYNC_PROPERTY = """
 class ClassInfo:
     """A top-level class of the client package."""
 
-    module: str  # relative to `tenfold.client`; for a service, this is also the attribute name
+    attribute: str  # the attribute of `Client` if the class is at the top level of a service's client, and otherwise ""
+    module: str
     name: str
     parameter_types: tuple[str, ...] = ()  # of its constructor
     base: str = ""  # the name of its first base class
     summary: str = ""  # the first sentence of its docstring, without the period
 
 
-CONTEXT = ClassInfo("core.context", "ClientContext")
-LOOP = ClassInfo("core.sync_wrapper", "Loop")
+CONTEXT = ClassInfo("", "tenfold.client.core.context", "ClientContext")
+LOOP = ClassInfo("", "tenfold.client.core.sync_wrapper", "Loop")
 
 
 def parse_classes() -> list[ClassInfo]:
-    """Return every top-level class of the client package.
+    """Return every top-level class of the client package and of the extensions' clients.
 
     The source files are parsed instead of imported, because importing the package needs `facades.py`.
     """
     classes = []
-    for path in sorted(CLIENT_DIRECTORY.rglob("*.py")):
-        module = ".".join(path.relative_to(CLIENT_DIRECTORY).with_suffix("").parts).removesuffix(".__init__")
+    attributes = {path: path.stem for path in CLIENT_DIRECTORY.glob("*.py")}
+    attributes |= {path: name for name, path in extensions.having(Part.CLIENT, "__init__.py").items()}
+    for path in [*sorted(CLIENT_DIRECTORY.rglob("*.py")), *extensions.extension_paths("client/**/*.py")]:
         for statement in ast.parse(path.read_text()).body:
             if isinstance(statement, ast.ClassDef):
-                classes.append(_describe_class(module, statement))
+                classes.append(_describe_class(attributes.get(path, ""), extensions.module_name(path), statement))
     return classes
 
 
-def _describe_class(module: str, definition: ast.ClassDef) -> ClassInfo:
+def _describe_class(attribute: str, module: str, definition: ast.ClassDef) -> ClassInfo:
     """Return the ClassInfo of a class definition. The type arguments of a generic base class are dropped."""
     base = ast.unparse(definition.bases[0]).partition("[")[0] if definition.bases else ""
     first_line = (ast.get_docstring(definition) or "").partition("\n")[0]
     summary = first_line.partition(". ")[0].rstrip(".")
-    return ClassInfo(module, definition.name, _constructor_types(definition), base, summary)
+    return ClassInfo(attribute, module, definition.name, _constructor_types(definition), base, summary)
 
 
 def _constructor_types(definition: ast.ClassDef) -> tuple[str, ...]:
@@ -137,7 +142,7 @@ def find_services(classes: list[ClassInfo]) -> list[ClassInfo]:
     A service may depend on other services, so the search runs in rounds. Each round adds the classes whose constructors
     take only `ClientContext` and the services of earlier rounds.
     """
-    candidates = [info for info in classes if "." not in info.module and info.parameter_types]
+    candidates = [info for info in classes if info.attribute and info.parameter_types]
     available_types = {CONTEXT.name}
     services: list[ClassInfo] = []
     while True:
@@ -161,11 +166,9 @@ def find_sync_wrappers(services: list[ClassInfo], classes: list[ClassInfo]) -> d
 def _render_imports(classes: Iterable[ClassInfo]) -> str:
     """Return one import line per module, indented for the `if TYPE_CHECKING` block."""
     names_by_module: dict[str, list[str]] = {}
-    for info in sorted(classes):
+    for info in sorted(classes, key=lambda info: (info.module, info.name)):
         names_by_module.setdefault(info.module, []).append(info.name)
-    return "".join(
-        f"    from tenfold.client.{module} import {', '.join(names)}\n" for module, names in names_by_module.items()
-    )
+    return "".join(f"    from {module} import {', '.join(names)}\n" for module, names in names_by_module.items())
 
 
 def _render_docstring(service: ClassInfo) -> str:
@@ -175,13 +178,17 @@ def _render_docstring(service: ClassInfo) -> str:
 
 def _render_async_class(services: list[ClassInfo]) -> str:
     """Return the source of the class `Facades`, with one cached property per service."""
-    expression_by_type = {service.name: f"self.{service.module}" for service in services}
+    expression_by_type = {service.name: f"self.{service.attribute}" for service in services}
     expression_by_type[CONTEXT.name] = "self._context"
     source = ASYNC_CLASS_HEADER
     for service in services:
         arguments = ", ".join(expression_by_type[type_name] for type_name in service.parameter_types)
         source += ASYNC_PROPERTY.format(
-            attribute=service.module, class_name=service.name, docstring=_render_docstring(service), arguments=arguments
+            attribute=service.attribute,
+            module=service.module,
+            class_name=service.name,
+            docstring=_render_docstring(service),
+            arguments=arguments,
         )
     return source
 
@@ -191,7 +198,7 @@ def _render_sync_class(wrappers: dict[ClassInfo, ClassInfo]) -> str:
     source = SYNC_CLASS_HEADER
     for service, wrapper in wrappers.items():
         source += SYNC_PROPERTY.format(
-            attribute=service.module,
+            attribute=service.attribute,
             module=wrapper.module,
             class_name=wrapper.name,
             docstring=_render_docstring(service),

@@ -13,14 +13,15 @@ import secrets
 from collections.abc import Iterable, Mapping
 from enum import StrEnum
 from functools import cached_property
-from pathlib import Path
 from types import MappingProxyType
 from typing import Literal, NamedTuple
 from urllib.parse import quote
 
 import msgspec
 
+from tenfold.cluster import extensions
 from tenfold.cluster.errors import invalid
+from tenfold.cluster.extensions import Part
 
 USER = "tenfold"
 """The user name with which clients of all protocols log in."""
@@ -122,9 +123,11 @@ class ProtocolSpec(msgspec.Struct, forbid_unknown_fields=True):
 
 def _read_specs() -> list[ProtocolSpec]:
     """Return all declarations. That of Tenfold's own protocol is beside the node's RPC services."""
-    node = Path(__file__).parents[1] / "node"
     specs = []
-    for path in [*sorted(node.glob("protocols/*/protocol.json")), node / "services/protocol.json"]:
+    for path in [
+        *extensions.having(Part.PROTOCOL, "protocol.json").values(),
+        extensions.NATIVE_PROTOCOL / "protocol.json",
+    ]:
         spec = msgspec.json.decode(path.read_bytes(), type=ProtocolSpec)
         spec.folder = path.parent.name
         specs.append(spec)

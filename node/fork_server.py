@@ -87,15 +87,15 @@ def _import_node() -> None:
     sys.modules["rich"] = None  # type: ignore[assignment]  # None blocks structlog's optional import of it.
     importlib.import_module("tenfold.node.__main__")
 
+    from tenfold.cluster.extensions import Part, modules
     from tenfold.cluster.limits import DEFAULT
     from tenfold.cluster.wire.services import discover
-    from tenfold.node.engines import engines_with
     from tenfold.node.services.registry import discover_services
 
     discover()
     discover_services(DEFAULT)
-    for engine in engines_with("background"):
-        importlib.import_module(f"tenfold.node.engines.{engine}.background")
+    for module in modules(Part.ENGINE, "background").values():
+        importlib.import_module(module)
 
 
 def _fork_node(command: list[str], directory: str, log: str) -> bool:

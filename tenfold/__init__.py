@@ -92,10 +92,8 @@ _LAZY_EXPORTS = {
 }
 """The module of each exported class. All other exported names are errors, from `tenfold.cluster.errors`."""
 
-PACKAGE_DIRECTORY = Path(__file__).parent
-
-GROUP_PATTERNS = ("client/cli/commands/*/__init__.py", "*/cli.py", "chaos/selftest/sim/cli.py")
-"""The modules that define a command group. The group is named after the module's directory."""
+TOOL_GROUPS = {"bench": "bench/cli.py", "chaos": "chaos/cli.py", "sim": "chaos/selftest/sim/cli.py"}
+"""The modules of the command groups that belong to no service."""
 
 PYTEST_COMMAND = "tenfold.chaos.programs.pytest_explore.command"
 """The module of `tenfold pytest`. No other command at the top level needs the tests of users' programs."""
@@ -169,8 +167,11 @@ def _exit_unless_linux() -> None:
 
 def _find_groups() -> dict[str, Path]:
     """Return the path of each command group's module, in the order of the groups' names."""
-    paths = [path for pattern in GROUP_PATTERNS for path in PACKAGE_DIRECTORY.glob(pattern)]
-    return {path.parent.name: path for path in sorted(paths, key=lambda path: path.parent.name)}
+    from tenfold.cluster import extensions
+
+    paths = {name: extensions.ROOT / path for name, path in TOOL_GROUPS.items()}
+    paths |= extensions.having(extensions.Part.COMMANDS, "__init__.py")
+    return dict(sorted(paths.items()))
 
 
 def _read_group_help(path: Path) -> str:
@@ -185,9 +186,9 @@ def _read_group_help(path: Path) -> str:
 
 def _import_group(path: Path) -> typer.Typer:
     """Import a group's module and return its `app`."""
-    parts = path.relative_to(PACKAGE_DIRECTORY).with_suffix("").parts
-    module_name = ".".join(("tenfold", *parts)).removesuffix(".__init__")
-    app: typer.Typer = import_module(module_name).app
+    from tenfold.cluster.extensions import module_name
+
+    app: typer.Typer = import_module(module_name(path)).app
     if path.parent.name == "sim":
         _add_simulator_benchmark(app)
     return app

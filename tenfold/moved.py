@@ -6,6 +6,8 @@ An old name resolves to the same module object as the new one, so no class exist
 from __future__ import annotations
 
 import sys
+from collections.abc import Mapping
+from functools import cache
 from importlib import import_module
 from importlib.machinery import ModuleSpec
 from importlib.util import find_spec
@@ -92,6 +94,9 @@ MOVED_TREES = {
 
 The first match counts."""
 
+PACKAGES_THAT_HAD_EXTENSIONS = ("tenfold.node.", "tenfold.client.", "tenfold.chaos.", "tenfold.bench.")
+"""Up to 0.11.0, the extensions were in these packages. Each extension's manifest lists its old names."""
+
 RENAMED_MEMBERS = {
     "tenfold.client.examples.where": {"connected": "connect"},
     "tenfold.client.layer": {"Layered": "StoreClient"},
@@ -136,16 +141,36 @@ def alias_spec(old_name: str, real_name: str) -> ModuleSpec | None:
 
 def current_name(old_name: str) -> str | None:
     """Return the name that a moved module has today, or None if it has not moved."""
-    if old_name in MOVED_MODULES:
-        return MOVED_MODULES[old_name]
-    for old_root, new_root in MOVED_TREES.items():
-        if old_name == old_root or old_name.startswith(f"{old_root}."):
-            return new_root + old_name.removeprefix(old_root)
+    if not old_name.startswith("tenfold."):
+        return None
+    name = MOVED_MODULES.get(old_name) or _rename(old_name, MOVED_TREES) or old_name
+    if name.startswith(PACKAGES_THAT_HAD_EXTENSIONS):
+        name = _rename(name, _trees_in_extensions()) or name
+    return None if name == old_name else name
+
+
+def _rename(name: str, trees: Mapping[str, str]) -> str | None:
+    for old_root, new_root in trees.items():
+        if name == old_root or name.startswith(f"{old_root}."):
+            return new_root + name.removeprefix(old_root)
     return None
 
 
+@cache
+def _trees_in_extensions() -> Mapping[str, str]:
+    """Return the `old_modules` of all manifests. A nested package precedes its parent, which may be elsewhere."""
+    from tenfold.cluster.extensions import manifests
+
+    trees = {
+        old_root: f"{manifest.package}.{new_root}".removesuffix(".")
+        for manifest in manifests().values()
+        for old_root, new_root in manifest.old_modules.items()
+    }
+    return dict(sorted(trees.items(), reverse=True))
+
+
 class MovedModuleFinder:
-    """Resolves the names in `MOVED_MODULES` and `MOVED_TREES`.
+    """Resolves the names in `MOVED_MODULES`, `MOVED_TREES` and the extensions' manifests.
 
     It must precede the standard finders, which would load the files of a moved package a second time.
     """

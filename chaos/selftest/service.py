@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.scenarios.scenario import Scenario
 from tenfold.chaos.selftest.workloads.registry import load_modules
+from tenfold.cluster import extensions
 
 if TYPE_CHECKING:
     from tenfold.chaos.selftest.sequences.table import Table
@@ -54,7 +55,8 @@ def service_of(workload: str) -> str:
         is_in_folder = workload.isidentifier() and (_FOLDERS / name / workload).is_dir()
         if workload == name or (is_in_folder and workload in load_service(name).other_workloads):
             return name
-    return ""
+    services = (manifest.core_workloads.get(workload) for manifest in extensions.manifests().values())
+    return next(filter(None, services), "")
 
 
 def services_of(workloads: Iterable[str]) -> list[str]:

@@ -59,6 +59,8 @@ MISSING_OBJECT_ERRORS = ("NoSuchKey", "MethodNotAllowed")
 class BlobOperations(StoreClient[BlobOp, BlobResult, BlobQuery, BlobAnswer]):
     """Uploads data to the nodes, and runs operations and queries on the shard of a bucket."""
 
+    service_name = "blob"
+
     def __init__(self, context: ClientContext, transactions: Transactions) -> None:
         super().__init__(transactions)
         self.bodies = Bodies(context)

@@ -28,6 +28,7 @@ import typer
 from tenfold.client.cli.output import Output
 from tenfold.client.cli.values import parse_text_or_stdin
 from tenfold.cluster import renamed
+from tenfold.cluster.extensions import client_attribute
 
 if TYPE_CHECKING:
     from tenfold.client.client import Client
@@ -49,12 +50,12 @@ def wrap_method(
 ) -> Callable[..., Awaitable[None]]:
     """Return a command function that calls `method` and prints its result.
 
-    The method must be defined under `tenfold.client.NAME`, and is called on `client.NAME`. `helps` has the help text
-    of each parameter, and `headings` renames the columns of the result's table.
+    The method must be defined in the client of a service NAME, and is called on `client.NAME`. `helps` has the help
+    text of each parameter, and `headings` renames the columns of the result's table.
 
     Raises TypeError if a required parameter has a type that the command line cannot express.
     """
-    _tenfold, _client, service, *_ = method.__module__.split(".")
+    service = client_attribute(method.__module__)
 
     async def call_method(client: Client, output: Output, **arguments: object) -> None:
         result = await method(getattr(client, service), **arguments)

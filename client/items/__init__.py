@@ -71,6 +71,8 @@ class Items(StoreClient[ItemOp, ItemResult, ItemQuery, ItemAnswer]):
     Most programs need only `create`, `table`, `describe`, `names` and `drop`. The other methods are low-level.
     """
 
+    service_name = "items"
+
     def __init__(self, transactions: Transactions) -> None:
         super().__init__(transactions)
         self.transactions = transactions  # the public name of the base class's `_transactions`

@@ -28,6 +28,8 @@ encode_json = msgspec.json.Encoder().encode
 class _MessageBuilder(StoreClient[ItemOp, ItemResult, ItemQuery, ItemAnswer]):
     """Provides `op` and `query`. `Items` has them too, but it imports this module."""
 
+    service_name = "items"
+
 
 def serialize_document(document: Mapping[str, object] | None) -> bytes:
     """Return a document as JSON, or empty bytes if it is empty or None."""

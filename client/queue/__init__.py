@@ -104,6 +104,8 @@ class Queue(StoreClient[QueueOp, QueueOpResult, QueueQuery, QueueStates]):
     may or may not have been applied.
     """
 
+    service_name = "queue"
+
     def __init__(self, transactions: Transactions) -> None:
         super().__init__(transactions)
         self._context = transactions.context

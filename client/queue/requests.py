@@ -24,6 +24,8 @@ from tenfold.proto.gen.txn_pb2 import TxnOp
 class QueueRequests(StoreClient[QueueOp, QueueOpResult, QueueQuery, QueueStates]):
     """Runs single queue operations and keeps the cache of partitions up to date."""
 
+    service_name = "queue"
+
     def __init__(self, transactions: Transactions, router: PartitionRouter) -> None:
         super().__init__(transactions)
         self._router = router

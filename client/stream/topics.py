@@ -154,6 +154,8 @@ class GroupStoreClient(StoreClient[GroupOp, GroupResult, GroupQuery, GroupAnswer
     that an owner stores there for the next one.
     """
 
+    service_name = "stream"
+
     async def partition_states(self, group: str) -> Sequence[GroupPart]:
         """Return the owner and the checkpoint of each partition that a group has read."""
         return (await self.ask(self.query(group))).parts

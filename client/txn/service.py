@@ -1,6 +1,8 @@
 """The base class for the client of a store. It builds operations and queries from fields, and parses the replies.
 
     class Counter(StoreClient[CounterOp, CounterResult, CounterQuery, CounterAnswer]):
+        service_name = "counter"
+
         async def add(self, name: str, by: int = 1) -> int:
             return (await self.do(name, kind=CounterOp.ADD, by=by)).value
 
@@ -24,6 +26,7 @@ from tenfold.client.core.arguments import as_bytes, type_error
 from tenfold.client.txn import Transactions
 from tenfold.client.txn.requests import SHARD_OF_KEY
 from tenfold.cluster.errors import invalid
+from tenfold.cluster.extensions import client_attribute
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.schema import type_of
 from tenfold.proto.gen.txn_pb2 import TxnOp
@@ -37,6 +40,8 @@ Answer = TypeVar("Answer", bound=Message)
 class StoreClient(Generic[Op, Result, Query, Answer]):
     """The low-level methods of a store's client. The type arguments are the store's four protobuf messages."""
 
+    service_name: str
+    """The name of the engine whose store receives the operations."""
     _op_type: type[Op]
     _result_type: type[Result]
     _query_type: type[Query]
@@ -49,6 +54,8 @@ class StoreClient(Generic[Op, Result, Query, Answer]):
         message_types = get_args(cls.__orig_bases__[0])  # type: ignore[attr-defined]  # not in typeshed
         cls._op_type, cls._result_type, cls._query_type, cls._answer_type = message_types
         cls._key_parameter = _key_parameter_of(cls)
+        if not hasattr(cls, "service_name"):  # Up to 0.11.0, a client did not declare it.
+            cls.service_name = client_attribute(cls.__module__)
 
     def __init__(self, transactions: Transactions) -> None:
         self._transactions = transactions
@@ -74,8 +81,7 @@ class StoreClient(Generic[Op, Result, Query, Answer]):
     @classmethod
     def _address_to_store(cls, key: str | bytes, message: Message) -> TxnOp:
         """Wrap a message with its key and the name of this client's store, which `TxnOp` calls `layer`."""
-        store_name = cls.__module__.split(".")[2]  # The module is tenfold.client.NAME, or inside that package.
-        return TxnOp(layer=store_name, key=as_bytes(key, cls._key_parameter), body=message.SerializeToString())
+        return TxnOp(layer=cls.service_name, key=as_bytes(key, cls._key_parameter), body=message.SerializeToString())
 
     def _check_keys(self, *ops: TxnOp) -> None:
         """Raise InvalidArgument if a key is empty or too long.

@@ -9,11 +9,12 @@ from __future__ import annotations
 import tomllib
 from collections.abc import Collection, Mapping
 from functools import cache
-from pathlib import Path
 from typing import Literal
 
 import msgspec
 
+from tenfold.cluster import extensions
+from tenfold.cluster.extensions import Part
 from tenfold.cluster.faults.kinds import Kind
 
 UNIVERSAL_KINDS = (Kind.THROTTLE, Kind.ERROR, Kind.SLOW, Kind.LOSE_REPLY, Kind.HANG)
@@ -72,7 +73,6 @@ def faults_file(protocol: str) -> FaultsFile:
 
 @cache
 def _read_files() -> Mapping[str, FaultsFile]:
-    node = Path(__file__).parents[2] / "node"
-    paths = [*node.glob("protocols/*/faults.toml"), node / "services/faults.toml"]
+    paths = [*extensions.having(Part.PROTOCOL, "faults.toml").values(), extensions.NATIVE_PROTOCOL / "faults.toml"]
     files = [msgspec.convert(tomllib.loads(path.read_text(encoding="utf-8")), FaultsFile) for path in paths]
     return {file.protocol: file for file in files}

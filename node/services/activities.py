@@ -15,13 +15,14 @@ from types import FrameType
 
 from google.protobuf.message import Message
 
+from tenfold.cluster import extensions
+from tenfold.cluster.extensions import Part
 from tenfold.cluster.faults.targets import TARGETS
 from tenfold.node.faults.pipeline import Pipeline
 from tenfold.node.metrics.loop_watchdog import UNKNOWN_ACTIVITY, Activity
 from tenfold.node.services.operation_names import first_operation
 from tenfold.proto.gen.node_pb2 import WatchRequest
 
-SERVICE_PACKAGES = ("tenfold.node.engines.", "tenfold.node.protocols.")
 SHARED_PACKAGES = ("database", "two_phase_commit", "endpoints", "http", "aws")
 """These work for several services."""
 REDIS_COMMANDS_PACKAGE = "tenfold.node.engines.cache.commands."
@@ -62,8 +63,8 @@ def _module(frame: FrameType) -> str:
 
 def _service_of(frame: FrameType) -> str:
     """Return the engine or protocol that a function belongs to, or ""."""
-    package = str(frame.f_globals.get("__package__", ""))
-    name = package.split(".")[3] if package.startswith(SERVICE_PACKAGES) else ""
+    module = _module(frame)
+    name = extensions.owner(Part.ENGINE, module) or extensions.owner(Part.PROTOCOL, module)
     return "" if name in SHARED_PACKAGES else name
 
 

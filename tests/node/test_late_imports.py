@@ -10,7 +10,7 @@ import sys
 
 import pytest
 
-from tenfold.node.protocols.endpoints.registry import CLIENT_MODULES
+from tenfold.node.protocols.endpoints.registry import client_modules
 from tests.process.command import REPOSITORY
 
 OUTSIDE_NODES = (
@@ -28,7 +28,7 @@ LOADED_BY_THE_THREAD = (
     "protocols/typed_grpc/[a-z]*",
 )
 START = "import tenfold.node.fork_server as server; server._import_node()"
-LOAD_CLIENT = f"import {', '.join(CLIENT_MODULES)}"
+LOAD_CLIENT = f"import {', '.join(client_modules())}"
 
 RECORD_ORDERS = """
 import importlib._bootstrap, json, os, sys

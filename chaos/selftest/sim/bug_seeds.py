@@ -12,8 +12,11 @@ from pathlib import Path
 
 import msgspec
 
+from tenfold.cluster import extensions
+
 PATH = Path(__file__).with_suffix(".json")
 SIMULATED_PACKAGES = ("cluster", "node", "client", "chaos/nemesis", "chaos/selftest")
+SIMULATED_EXTENSION_PARTS = ("engine", "protocols", "client", "checks")
 
 
 class Record(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -43,8 +46,9 @@ def write_records(records: Mapping[str, Record]) -> None:
 def digest_of_code() -> str:
     """Return a short hash of the source that a simulation runs."""
     digest = hashlib.sha256()
-    root = Path(__file__).parents[3]
-    for package in SIMULATED_PACKAGES:
-        for path in sorted((root / package).rglob("*.py")):
-            digest.update(path.read_bytes())
+    paths = [path for package in SIMULATED_PACKAGES for path in sorted((extensions.ROOT / package).rglob("*.py"))]
+    for part in SIMULATED_EXTENSION_PARTS:
+        paths += extensions.extension_paths(f"{part}/**/*.py")
+    for path in paths:
+        digest.update(path.read_bytes())
     return digest.hexdigest()[:8]

@@ -2,8 +2,8 @@
 
 A workload is a set of clients that exercise one service during a chaos run, together with the checker of their results.
 
-A folder is named after its workload. A workload that uses a third-party client is in a subfolder of its service, such
-as `queue/sqs`. `services/__init__.py` lists the modules of a folder.
+A folder is named after its workload, and may have further workloads in subfolders, such as `cache/redis`. An extension
+has such folders in its `checks`. `services/__init__.py` lists the modules of a folder.
 
 The simulator's own workloads are found in the same way, in `sim/services`. A name that ends with `.py` is a user's
 workload file, which `user/` runs.
@@ -17,6 +17,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING
 
+from tenfold.cluster import extensions
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.lazy_mapping import LazyMapping
 
@@ -35,7 +36,7 @@ FILE_FAULTS = "kill,pause,partition,kill:client,pause:client,partition:client"
 SIMULATED_FILE_FAULTS = f"{FILE_FAULTS},lost-reply:client,late-request:client"
 """Each of these takes a whole deadline, which is too much of a real run."""
 
-_ROOT = Path(__file__).parent.parent
+_ROOT = extensions.ROOT / "chaos/selftest"
 _SEARCHED_PACKAGES = ("services", "sim/services", "workloads")
 """Up to 0.10.0, the manual had users put their own folders into the last."""
 
@@ -43,9 +44,9 @@ _SEARCHED_PACKAGES = ("services", "sim/services", "workloads")
 def _module_names(module_name: str) -> dict[str, str]:
     """Return the full name of each module called `module_name`, by workload. The default workload is first."""
     paths = [path for package in _SEARCHED_PACKAGES for path in (_ROOT / package).rglob(f"{module_name}.py")]
-    folders = [path.parent.relative_to(_ROOT) for path in paths]
-    folders.sort(key=lambda folder: (folder.name != DEFAULT_WORKLOAD, folder.name))
-    return {folder.name: ".".join(("tenfold.chaos.selftest", *folder.parts, module_name)) for folder in folders}
+    paths += extensions.extension_paths(f"checks/**/{module_name}.py")
+    paths.sort(key=lambda path: (path.parent.name != DEFAULT_WORKLOAD, path.parent.name))
+    return {path.parent.name: extensions.module_name(path) for path in paths}
 
 
 def is_workload_file(name: str) -> bool:

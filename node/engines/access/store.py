@@ -19,6 +19,7 @@ STORED_BYTES_MAX = 1 << 20
 class Store(BaseStore[AccessOp, AccessQuery]):
     """All credentials of the cluster. Only one shard has any."""
 
+    service_name = "access"
     schema = "CREATE TABLE credential(name TEXT PRIMARY KEY, record BLOB) WITHOUT ROWID"
     kept_tables = ("credential",)  # A reset, which deletes the cluster's data, keeps the credentials.
 

@@ -60,6 +60,7 @@ EXCLUSIVE = False
 class Store(BaseStore[BlobOp, BlobQuery]):
     """The schema and the locks of the blob store, and the routing of its requests (see proto/blob.proto)."""
 
+    service_name = "blob"
     # SQLite stores this text in the replicated pages. The backslashes wrap its lines without changing it.
     schema = f"""
         CREATE TABLE bucket(name TEXT PRIMARY KEY, made INTEGER, settings BLOB) WITHOUT ROWID;

@@ -1,6 +1,7 @@
 """The base class of a store: the tables of one service in the shard database, and the operations on them.
 
     class Store(BaseStore[CounterOp, CounterQuery]):
+        service_name = "counter"
         schema = "CREATE TABLE counter(name BLOB PRIMARY KEY, value INTEGER) WITHOUT ROWID"
 
         def add(self, op: CounterOp, call: CallContext) -> CounterResult:  # handles the kind ADD
@@ -25,8 +26,9 @@ from typing import Any, Generic, NamedTuple, TypeVar, cast, get_args
 import apsw
 from google.protobuf.message import Message
 
-from tenfold.cluster import field_limits
+from tenfold.cluster import extensions, field_limits
 from tenfold.cluster.errors import invalid
+from tenfold.cluster.extensions import Part
 from tenfold.node.engines.database.batched_migrations import BatchedMigration
 from tenfold.node.engines.database.database import Database, Execute
 from tenfold.proto.gen.txn_pb2 import TxnOp
@@ -88,6 +90,8 @@ class RowCache(Generic[Row]):
 class BaseStore(Generic[Op, Query]):
     """Implements `StoreProtocol` by dispatching each request to a method. By default an operation locks its key."""
 
+    service_name: str
+    """The name of the engine. It is stored in the names of locks, so it never changes."""
     schema = ""
     """The SQL that creates the store's tables. It never changes after a release."""
     changes: tuple[str, ...] = ()
@@ -107,6 +111,8 @@ class BaseStore(Generic[Op, Query]):
     def __init_subclass__(cls) -> None:
         """Read the request types from the subclass's `BaseStore[Op, Query]`, and build its dispatch tables."""
         cls._op_type, cls._query_type = get_args(cls.__orig_bases__[0])  # type: ignore[attr-defined]  # not in typeshed
+        if not hasattr(cls, "service_name"):  # Up to 0.11.0, a store did not declare its name.
+            cls.service_name = extensions.owner(Part.ENGINE, cls.__module__)
         request_types = (cls._op_type, cls._query_type)
         cls._method_names = {request_type: _method_names_by_kind(request_type) for request_type in request_types}
         cls._op_has_field_limits = bool(field_limits.limited_fields(cls._op_type.DESCRIPTOR))
@@ -119,9 +125,8 @@ class BaseStore(Generic[Op, Query]):
 
     @classmethod
     def lock(cls, key: bytes) -> bytes:
-        """Return the name of the lock on `key`. It starts with the store's package name, so stores never collide."""
-        engine = cls.__module__.split(".")[-2]  # tenfold.node.engines.NAME.store
-        return engine.encode() + b"\0" + key
+        """Return the name of the lock on `key`. It starts with the service's name, so stores never collide."""
+        return cls.service_name.encode() + b"\0" + key
 
     def locks(self, op: TxnOp) -> Iterable[tuple[bytes, bool]]:
         """Return the operation's locks as pairs of name and `is_shared`: by default an exclusive lock on its key."""

@@ -20,9 +20,10 @@ from typing import Any, Protocol
 import apsw
 import structlog
 
+from tenfold.cluster import extensions
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.extensions import Part
 from tenfold.cluster.ports import ReadView
-from tenfold.node import engines
 from tenfold.node.engines.database.batched_migrations import BatchedMigration
 from tenfold.node.engines.database.migrations import CREATE_VERSION_TABLE, list_tables, migrate
 from tenfold.node.engines.database.outbox import OutboxReader
@@ -38,7 +39,7 @@ REASON_CHARS_MAX = 300
 """The length limit of the reason why a store is unusable."""
 OWN_KEPT_TABLES = ("layer", "inbox")
 
-STORE_NAMES = frozenset(engines.engines_with("store"))
+STORE_NAMES = frozenset(extensions.having(Part.ENGINE, "store.py"))
 """The engines that have a `store.py`. They are imported only when a database is opened, to keep start-up fast."""
 
 
@@ -129,7 +130,9 @@ class Database:
         tables = list_tables(connection)
         for name in sorted(STORE_NAMES):
             try:
-                store_class = importlib.import_module(f"{engines.__name__}.{name}.store").Store
+                store_class = importlib.import_module(f"{extensions.package(Part.ENGINE, name)}.store").Store
+                if store_class.service_name != name:
+                    raise ValueError(f"its `service_name` is {store_class.service_name!r}, but must be {name!r}")
                 migrate(connection, name, (store_class.schema, *store_class.changes), tables)
                 self.stores[name] = store_class(connection)
             except Exception as error:

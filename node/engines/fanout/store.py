@@ -35,6 +35,7 @@ class Store(BaseStore[FanoutOp, FanoutQuery]):
     The number therefore also says when its deduplication key expires.
     """
 
+    service_name = "fanout"
     schema = """
         CREATE TABLE fanout_topic(name BLOB PRIMARY KEY, version INTEGER, description BLOB);
         CREATE TABLE fanout_published(

@@ -55,6 +55,7 @@ class Header:
 class Store(BaseStore[GraphOp, GraphQuery]):
     """The graphs of one shard. Each public method handles the request kind of the same name."""
 
+    service_name = "graph"
     schema = """
         CREATE TABLE graph(name BLOB PRIMARY KEY, epoch INTEGER, version INTEGER, pruned_version INTEGER,
             nodes INTEGER, relationships INTEGER, bytes INTEGER) WITHOUT ROWID;

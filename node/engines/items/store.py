@@ -83,6 +83,7 @@ RowKey = tuple[str, bytes, bytes]
 class Store(BaseStore[ItemOp, ItemQuery]):
     """The items of all tables and indexes in one shard."""
 
+    service_name = "items"
     # `item` keeps its rows in insertion order, with a separate index on the keys. In key order (WITHOUT ROWID), every
     # third insert would move its neighbours and rewrite four pages. `gone` has each table's last deleting commit.
     schema = """

@@ -27,6 +27,7 @@ class Store(BaseStore[MongoOp, MongoQuery]):
     since it exists. changes.py, staging.py and sessions.py describe the other tables.
     """
 
+    service_name = "mongodb"
     schema = """
         CREATE TABLE mongo_collection(
             id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT UNIQUE, definition BLOB, needs_maintenance INTEGER);

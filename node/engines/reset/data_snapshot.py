@@ -12,10 +12,11 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from types import ModuleType
 
+from tenfold.cluster import extensions
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.extensions import Part
 from tenfold.cluster.limits import MIB
 from tenfold.cluster.types import META_SHARD
-from tenfold.node import engines
 from tenfold.node.engines.database.saved_tables import read_rows
 from tenfold.node.engines.holdings import LEASE_MS_MAX
 from tenfold.node.engines.host import EngineHost
@@ -59,8 +60,7 @@ class DataSnapshot:
     async def take(self) -> None:
         """Save the data, which clients must not change meanwhile. Raises NotRestorable."""
         host = self._host
-        names = engines.engines_with("snapshot")
-        surveyors = [await load_module(f"{engines.__name__}.{name}.snapshot") for name in names]
+        surveyors = [await load_module(name) for name in extensions.modules(Part.ENGINE, "snapshot").values()]
         try:
             await self._settle()
             wall_ms = host.node.ports.clock.wall_ms()

@@ -61,6 +61,7 @@ class DocumentRow(NamedTuple):
 class Store(BaseStore[SearchOps, SearchQuery]):
     """Applies the operations of proto/search.proto, and answers the queries that need no full-text index."""
 
+    service_name = "search"
     schema = (
         "\n        CREATE TABLE doc(seq INTEGER PRIMARY KEY AUTOINCREMENT, idx INTEGER, id TEXT, born INTEGER,"
         " version INTEGER, source BLOB);"

@@ -103,6 +103,7 @@ class Store(BaseStore[GroupOp, GroupQuery]):
     owners store, such as windows. A row's `number` is the commit that wrote it, and `news` marks it as undelivered.
     """
 
+    service_name = "stream"
     # SQLite stores this text in the replicated pages, so it stays the same, byte for byte, across releases.
     schema = """
         CREATE TABLE stream_member(grp BLOB, topic TEXT, id TEXT, until INTEGER, \

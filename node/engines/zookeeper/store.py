@@ -15,6 +15,7 @@ class Store(BaseStore[ZkBatch, ZkBatch]):
     until its ephemeral znodes are deleted.
     """
 
+    service_name = "zookeeper"
     schema = """
         CREATE TABLE zk_node(
             id INTEGER PRIMARY KEY, parent TEXT, path TEXT, mode INTEGER, owner INTEGER, expires_ms INTEGER,

@@ -24,7 +24,9 @@ from hashlib import sha256
 from http import HTTPStatus
 from urllib.parse import quote
 
+from tenfold.cluster import extensions
 from tenfold.cluster.errors import Unavailable
+from tenfold.cluster.extensions import Part
 from tenfold.cluster.formats.aws_signatures import SIGNATURE_ERROR_MESSAGES, verify_request
 from tenfold.cluster.local.aws_fallback import parse_aws_fallback
 from tenfold.cluster.protocols import PROTOCOLS, TESTED_PROGRAM_APP_ID
@@ -122,7 +124,7 @@ class _LazyService:
         self._service: Service | None = None
 
     async def open(self) -> Service:
-        module = await load_module(f"tenfold.node.protocols.{self._name}.service")
+        module = await load_module(f"{extensions.package(Part.PROTOCOL, self._name)}.service")
         client = await self._endpoints.client()
         if self._service is None:  # Another request may have opened it meanwhile.
             self._service = module.open_service(self._endpoints, client)

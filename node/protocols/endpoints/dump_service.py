@@ -7,18 +7,18 @@ from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import aclosing, suppress
 from functools import cached_property
-from pathlib import Path
 from types import ModuleType
 
 import msgspec
 
 from tenfold.client.dump import BROWSED_CHARACTERS_MAX, BROWSED_MAX, BROWSED_SERVICES, Record
+from tenfold.cluster import extensions
 from tenfold.cluster.errors import invalid
+from tenfold.cluster.extensions import Part
 from tenfold.cluster.types import META_SHARD
-from tenfold.node import engines
 from tenfold.node.engines.two_phase_commit.recovery import finish_now
 from tenfold.node.late_imports import load_module
-from tenfold.node.protocols.endpoints.registry import PROTOCOLS_PACKAGE, Endpoints
+from tenfold.node.protocols.endpoints.registry import Endpoints
 from tenfold.node.replication.replica import Replica
 from tenfold.proto.gen.dump_pb2 import (
     BrowsedRecord,
@@ -53,7 +53,7 @@ class DumpService:
 
     @cached_property
     def _engines(self) -> list[str]:
-        return engines.engines_with("dump")
+        return list(extensions.having(Part.ENGINE, "dump.py"))
 
     async def settle(self, request: DumpSettleRequest, context: object) -> DumpSettleReply:
         """Finish the background work of the shards that this node leads, and return those that had none."""
@@ -88,10 +88,10 @@ class DumpService:
             if name in request.protocols:
                 await self._endpoints.start_and_wait(name)  # Its clients may have used only other nodes.
                 with suppress(dump_source.StoredElsewhere):
-                    await collect(f"{PROTOCOLS_PACKAGE}.{name}")
+                    await collect(extensions.package(Part.PROTOCOL, name))
                     reply.protocols.append(name)
         for name in self._engines:
-            await collect(f"{engines.__name__}.{name}")
+            await collect(extensions.package(Part.ENGINE, name))
         return reply if source.replicas == self._led_replicas() else DumpReadReply()
 
     async def browse(self, request: BrowseRequest, context: object) -> BrowseReply:
@@ -128,7 +128,8 @@ class DumpService:
         layer, _, name = BROWSED_SERVICES[service].partition(".")
         if layer == "protocols":
             await self._endpoints.start_and_wait(name)
-        module = await load_module(f"tenfold.node.{layer}.{name}.dump")
+        part = Part.PROTOCOL if layer == "protocols" else Part.ENGINE
+        module = await load_module(f"{extensions.package(part, name)}.dump")
         count = 0
         async with aclosing(module.dump(dump_source.DumpSource(self._endpoints, replicas))) as records:
             async for record in records:
@@ -157,4 +158,4 @@ def _shorten(record: Record) -> BrowsedRecord:
 
 def protocols_with_dump() -> list[str]:
     """Return the protocols that supply records of their own."""
-    return sorted(path.parent.name for path in Path(__file__).parent.parent.glob("*/dump.py"))
+    return list(extensions.having(Part.PROTOCOL, "dump.py"))

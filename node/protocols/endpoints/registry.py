@@ -11,14 +11,14 @@ any other, nodes reach each other's protocols through a further port, the *peer 
 Task names and stored settings use the older words "door" for a protocol and "resident" for an engine's
 background tasks.
 
-Protocols and engines are discovered by their files:
+Protocols and engines are discovered by their files (see cluster/extensions.py):
 
-- `node/protocols/NAME/protocol.json` lists the services of a protocol and the environment variables of its clients.
-- `node/protocols/NAME/endpoint.py` defines `open_endpoint(endpoints, sockets)`, which accepts connections with
+- A protocol's `protocol.json` lists the services of a protocol and the environment variables of its clients.
+- Its `endpoint.py` defines `open_endpoint(endpoints, sockets)`, which accepts connections with
   `listeners.listen`. It returns a function that stops accepting and finishes the requests in progress.
-- `node/engines/NAME/programs.py` defines `find`, if the protocol needs programs on the host. It raises a LookupError
+- An engine's `programs.py` defines `find`, if the protocol needs programs on the host. It raises a LookupError
   that says what to install.
-- `node/engines/NAME/background.py` defines `TASKS_CLASS`, if the engine has tasks that run from the start of the node
+- Its `background.py` defines `TASKS_CLASS`, if the engine has tasks that run from the start of the node
   (see node/engines/background.py).
 """
 
@@ -31,12 +31,13 @@ import socket
 from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
 from importlib.util import find_spec
 from pathlib import Path
-from types import ModuleType
 from typing import TYPE_CHECKING
 
 import structlog
 
+from tenfold.cluster import extensions
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.extensions import Part
 from tenfold.cluster.local.aws_fallback import parse_aws_fallback
 from tenfold.cluster.local.cluster_file import HOST
 from tenfold.cluster.local.free_ports import reserve_on_ipv6
@@ -47,7 +48,6 @@ from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX, PROTOCOLS, STAN
 from tenfold.cluster.security.addresses import canonical_host, join_address, split_address
 from tenfold.cluster.security.closed_clients import delay_closes
 from tenfold.cluster.security.listening import bind_and_listen, resolve_family
-from tenfold.node import engines
 from tenfold.node.app import Node
 from tenfold.node.engines.background import BackgroundTasks
 from tenfold.node.engines.host import Parts
@@ -75,13 +75,7 @@ from tenfold.proto.gen.node_pb2 import StatusReply
 if TYPE_CHECKING:
     from tenfold.client.embedding import EmbeddedClient  # imported on first use, to keep the node's start fast
 
-PROTOCOLS_PACKAGE = "tenfold.node.protocols"
 PRINCIPAL = f"{INTERNAL_PRINCIPAL_PREFIX}node"
-CLIENT_MODULES = tuple(
-    f"tenfold.client.{name}"
-    for name in ("embedding", "access", "blob", "cache", "items", "kv", "lock", "queue", "search", "stream", "txn")
-)
-"""The client would otherwise import each of its native services on the event loop; see node/late_imports.py."""
 CACHE_PROTOCOL = "redis"
 """Its server runs the cache, and its port carries the cache's links between nodes. Both exist when it is disabled."""
 CLIENT_RETRY_S = 0.2
@@ -162,8 +156,8 @@ class Endpoints:
         self.node: Node  # `open` sets this and `faults`
         self.faults: NodeFaults
         self._backgrounds: dict[str, BackgroundTasks] = {
-            name: importlib.import_module(f"{engines.__name__}.{name}.background").TASKS_CLASS()
-            for name in engines.engines_with("background")
+            name: importlib.import_module(module).TASKS_CLASS()
+            for name, module in extensions.modules(Part.ENGINE, "background").items()
         }
         self.reset_hooks: dict[str, ResetHook] = dict(self._backgrounds)
         if settings.aws_fallback:  # The emulator may have data before this node has had an AWS request.
@@ -272,7 +266,7 @@ class Endpoints:
             if self.node.stopping:
                 return
             self._starting.add(name)
-            module_name = f"{PROTOCOLS_PACKAGE}.{PROTOCOLS[name].folder}.endpoint"
+            module_name = f"{extensions.package(Part.PROTOCOL, PROTOCOLS[name].folder)}.endpoint"
             module = await load_module(module_name)
             # `OPEN_WITHIN_S` begins after the import, which is slow on a busy host and can make the node look isolated.
             if sock.shared is not None:
@@ -401,7 +395,7 @@ class Endpoints:
         if self._client is not None:
             return self._client
         async with self._client_lock:
-            await asyncio.gather(*map(load_module, CLIENT_MODULES))
+            await asyncio.gather(*map(load_module, client_modules()))
             from tenfold.client.core.tasks import LoopClock
             from tenfold.client.embedding import EmbeddedClient
 
@@ -452,19 +446,18 @@ def _missing_requirement(name: str) -> str:
         if find_spec(module) is None:
             return f"{module} is not installed; pip install 'tenfold[{protocol.extra}]'"
     try:
-        if programs := _import_engine_module(name, "programs"):
-            programs.find()
+        if programs := extensions.modules(Part.ENGINE, "programs").get(name):
+            importlib.import_module(programs).find()
     except LookupError as error:
         return str(error)
     return ""
 
 
-def _import_engine_module(engine: str, module: str) -> ModuleType | None:
-    """Import a module of an engine. Return None if the engine or the module does not exist."""
-    package = f"{engines.__name__}.{engine}"
-    if find_spec(package) and find_spec(f"{package}.{module}"):
-        return importlib.import_module(f"{package}.{module}")
-    return None
+def client_modules() -> list[str]:
+    """Return what the shared client would otherwise import on the event loop; see node/late_imports.py."""
+    services = sorted(extensions.folders(Part.CLIENT).keys() & extensions.folders(Part.ENGINE).keys())
+    packages = [extensions.package(Part.CLIENT, name) for name in services]
+    return ["tenfold.client.embedding", "tenfold.client.txn", *packages]
 
 
 def _is_closed(sock: socket.socket) -> bool:

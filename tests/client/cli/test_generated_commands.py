@@ -47,7 +47,7 @@ class Notes:
 def run(monkeypatch, capsys):
     @asynccontextmanager
     async def connect(directory, deadline_s):
-        yield SimpleNamespace(cli=Notes())  # the service's name is the third part of this module's name
+        yield SimpleNamespace(test_generated_commands=Notes())  # A client in a single file is named after it.
 
     monkeypatch.setattr(command_module, "connect", connect)
     app = commands(Notes.put, Notes.every, Notes.lost, Notes.states, Notes.forget)

@@ -46,7 +46,7 @@ OTHERS_EVERY = 4
 """If a bug names a fault profile, one in this many seeds still comes from the other profiles."""
 REASON_CHARACTERS_MAX = 200
 LOCATION_CHARACTERS_MAX = 100
-PATCH_PATH = re.compile(r"chaos/selftest/(bugs/|services/[\w/]+/bugs\.py)")
+PATCH_PATH = re.compile(r"chaos/selftest/bugs/|/(services|checks)/[\w/]+/bugs\.py")
 """Matches the files that contain planted bugs."""
 
 

@@ -1,0 +1,159 @@
+"""Finds the parts of all services, in the core and in the extensions, without importing them.
+
+An *extension* is a folder of `extensions/` with a *manifest*, `extension.json`. A service has up to four *parts*: an
+engine, protocols, a client and a group of commands. The core keeps each kind of part in one folder, such as
+`node/engines`, and an extension keeps its parts in its own folder. No other module knows these places.
+
+Every result is sorted by name across both trees. Stored data and simulated seeds depend on that order, so it must not
+depend on where a part is.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Iterator, Mapping, Sequence
+from enum import Enum
+from functools import cache
+from pathlib import Path
+from types import MappingProxyType
+from typing import NamedTuple
+
+ROOT = Path(__file__).parents[1]
+"""The folder of the package `tenfold`."""
+NATIVE_PROTOCOL = ROOT / "node/services"
+"""The folder of Tenfold's own protocol, which has declarations like any other."""
+MANIFEST_FILE = "extension.json"
+
+
+class Part(Enum):
+    """A kind of part. The value is the folder in which the core has one subfolder for each."""
+
+    ENGINE = "node/engines"
+    PROTOCOL = "node/protocols"
+    CLIENT = "client"
+    COMMANDS = "client/cli/commands"
+
+
+class Manifest(NamedTuple):
+    """The content of an extension's `extension.json`. extensions/README.md explains each field."""
+
+    name: str
+    """The name of the extension's folder. It is not in the file."""
+    summary: str
+    requires: Sequence[str] = ()
+    packages: Sequence[str] = ()
+    engine: str = ""
+    command_group: str = ""
+    core_workloads: Mapping[str, str] = MappingProxyType({})
+    old_modules: Mapping[str, str] = MappingProxyType({})
+
+    @property
+    def folder(self) -> Path:
+        return ROOT / "extensions" / self.name
+
+    @property
+    def package(self) -> str:
+        return module_name(self.folder)
+
+
+@cache
+def manifests() -> Mapping[str, Manifest]:
+    """Return the manifests of all extensions, by name. Raises ValueError, which names the file, if one is invalid."""
+    folders = _subfolders(ROOT / "extensions")
+    return {folder.name: _read_manifest(folder) for folder in folders if (folder / MANIFEST_FILE).exists()}
+
+
+def _read_manifest(folder: Path) -> Manifest:
+    path = folder / MANIFEST_FILE
+    try:
+        return Manifest(folder.name, **json.loads(path.read_bytes()))
+    except (TypeError, ValueError) as error:
+        fields = ", ".join(Manifest._fields[1:])
+        raise ValueError(f"{path} is invalid: {error}; it must be a JSON object with the fields {fields}") from None
+
+
+@cache
+def folders(part: Part) -> Mapping[str, Path]:
+    """Return the folder of each part of this kind, by name. Raises ValueError if two have the same name."""
+    by_name: dict[str, Path] = {}
+    for name, folder in sorted(_candidates(part)):
+        if not _has_source(folder):  # Git leaves the bytecode of a moved folder behind.
+            continue
+        if name in by_name:
+            raise ValueError(f"{by_name[name]} and {folder} both define {name!r}; rename one of them")
+        by_name[name] = folder
+    return by_name
+
+
+def _candidates(part: Part) -> Iterator[tuple[str, Path]]:
+    for folder in _subfolders(ROOT / part.value):
+        yield folder.name, folder
+    for manifest in manifests().values():
+        match part:
+            case Part.ENGINE:
+                yield manifest.engine or manifest.name, manifest.folder / "engine"
+            case Part.PROTOCOL:
+                yield from ((folder.name, folder) for folder in _subfolders(manifest.folder / "protocols"))
+            case Part.CLIENT:
+                yield manifest.engine or manifest.name, manifest.folder / "client"
+            case Part.COMMANDS:
+                yield manifest.command_group or manifest.name, manifest.folder / "commands"
+
+
+def _subfolders(parent: Path) -> list[Path]:
+    try:
+        with os.scandir(parent) as entries:
+            return [parent / name for name in sorted(entry.name for entry in entries if entry.is_dir())]
+    except FileNotFoundError:
+        return []
+
+
+def _has_source(folder: Path) -> bool:
+    try:
+        return any(name.endswith(".py") for name in os.listdir(folder))
+    except FileNotFoundError:
+        return False
+
+
+def having(part: Part, file: str) -> Mapping[str, Path]:
+    """Return the path of `file` in each part of this kind that has it, by the part's name."""
+    return {name: path for name, folder in folders(part).items() if (path := folder / file).exists()}
+
+
+def package(part: Part, name: str) -> str:
+    """Return the importable name of a part. Raises KeyError if it does not exist."""
+    return module_name(folders(part)[name])
+
+
+def modules(part: Part, module: str) -> Mapping[str, str]:
+    """Return the importable name of `module` in each part of this kind that has it, by the part's name."""
+    return {name: module_name(path) for name, path in having(part, f"{module}.py").items()}
+
+
+def owner(part: Part, module: str) -> str:
+    """Return the name of the part of this kind that contains an imported module, or "" if none does."""
+    names = _names_by_package(part)
+    while module and module not in names:
+        module = module.rpartition(".")[0]
+    return names.get(module, "")
+
+
+@cache
+def _names_by_package(part: Part) -> Mapping[str, str]:
+    return {module_name(folder): name for name, folder in folders(part).items()}
+
+
+def client_attribute(module: str) -> str:
+    """Return the attribute of `Client` to which a module belongs. The core's may be a single file in `client`."""
+    return owner(Part.CLIENT, module) or module.rpartition(".")[2]
+
+
+def extension_paths(pattern: str) -> list[Path]:
+    """Return the paths in all extensions' folders that match a glob pattern, such as `checks/**/bugs.py`."""
+    return [path for manifest in manifests().values() for path in sorted(manifest.folder.glob(pattern))]
+
+
+def module_name(path: Path) -> str:
+    """Return the importable name of a source file or a folder below `ROOT`."""
+    return ".".join(("tenfold", *path.relative_to(ROOT).with_suffix("").parts)).removesuffix(".__init__")
