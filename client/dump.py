@@ -25,6 +25,8 @@ from tenfold.proto.gen.dump_pb2 import (
     DumpReadRequest,
     DumpSettleReply,
     DumpSettleRequest,
+    FindDataReply,
+    FindDataRequest,
 )
 
 if TYPE_CHECKING:  # Every node imports this module at its start, and must not load the client yet.
@@ -49,6 +51,10 @@ BROWSED_MAX = 500
 """`browse` returns at most this many resources or records."""
 BROWSED_CHARACTERS_MAX = 4096
 BROWSE_TIMEOUT_S = 10.0
+FIND_TIMEOUT_S = 20.0
+"""`find_data` waits this long for an election or a failover."""
+FIND_CALL_TIMEOUT_S = 10.0
+FIND_RETRY_S = 0.2
 
 
 class Contract(StrEnum):
@@ -132,6 +138,55 @@ async def browse(client: Client, nodes: Iterable[str], request: BrowseRequest) -
             records += reply.records
     records.sort(key=lambda record: record.key)
     return Excerpt(dict(sorted(counts.items())[:BROWSED_MAX]), records[:BROWSED_MAX], sorted(unread))
+
+
+async def find_data(client: Client) -> list[str]:
+    """Return some of the kinds of users' data in the cluster, such as "buckets". The list is empty only if it has none.
+
+    Unlike `dump`, this also finds an empty table or queue, takes no longer for more data, and changes nothing. It needs
+    admin rights. Raises TenfoldError unless it finds data or every node, shard and service has answered.
+    """
+    obstacle = "a node does not answer"
+    try:
+        async with asyncio.timeout(FIND_TIMEOUT_S):
+            while True:
+                kinds, obstacle = await _try_to_find_data(client)
+                if kinds or not obstacle:
+                    return kinds
+                await asyncio.sleep(FIND_RETRY_S)
+    except TimeoutError:
+        raise TenfoldError(Code.UNAVAILABLE, obstacle) from None
+
+
+async def _try_to_find_data(client: Client) -> tuple[list[str], str]:
+    """Ask every node once. Return what they have found, and why that may be incomplete, or "" if it is complete."""
+    router = client._router
+    obstacles = []
+
+    async def call(node: str) -> FindDataReply:
+        try:
+            channel = router.channel(node)
+            reply: FindDataReply = await channel.call(
+                "Dump", "FindData", FindDataRequest(), timeout_s=FIND_CALL_TIMEOUT_S
+            )
+            return reply
+        except (ChannelBroken, TimeoutError):
+            obstacles.append(f"{node} does not answer")
+        except TenfoldError as error:
+            if error.code is Code.UNKNOWN_CAPABILITY:
+                raise TenfoldError(error.code, f"{node} runs an older release; upgrade it first") from None
+            if error.code in (Code.UNAUTHENTICATED, Code.PERMISSION_DENIED):
+                raise
+            obstacles.append(f"{node} cannot answer: {error.message}")
+        return FindDataReply()
+
+    replies = await asyncio.gather(*map(call, sorted(router.placement.addresses)))
+    if unread := set(range(1, router.shards + 1)).difference(*(reply.shards for reply in replies)):
+        obstacles.append(f"shard {min(unread)} has no leader")
+    examined = {name for reply in replies for name in reply.examined}
+    for reply in replies:
+        obstacles += [f"{name} cannot answer: {why}" for name, why in reply.unexamined.items() if name not in examined]
+    return sorted({kind for reply in replies for kind in reply.kinds}), obstacles[0] if obstacles else ""
 
 
 async def _try_to_read(client: Client, with_generated: bool) -> list[DumpReadReply] | None:

@@ -5,20 +5,18 @@ A chaos experiment normally starts a temporary cluster of its own. An existing c
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 
-from tenfold.client.client import Client
 from tenfold.client.clusters import create_client
-from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.client.dump import find_data
+from tenfold.cluster.errors import Code, TenfoldError, VersionMismatch
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.remote.balancer import behind_balancer, require_direct_reach
 from tenfold.cluster.remote.remote_cluster import RemoteCluster
 
 USED_MARK = "chaos/used"
-"""A key that marks the cluster as used, even if the run's workloads store nothing that `_find_data` would find."""
-OWN_KEY_PREFIX = b"{"
-"""Tenfold's own keys, such as those of the Postgres election, begin with a hash tag: `{...}`, as in Redis."""
+"""A key that marks the cluster as used, even if the run's workloads store nothing."""
 
 
 @asynccontextmanager
@@ -35,33 +33,23 @@ async def with_stable_endpoints(cluster: ClusterHandle) -> AsyncIterator[None]:
 
 
 async def claim_empty_cluster(cluster: ClusterHandle) -> None:
-    """Mark a cluster as used by an experiment. Raises ConditionFailed, and changes nothing, if it holds data.
+    """Mark a cluster as used by an experiment. Raises ConditionFailed, and changes nothing, unless it is surely empty.
 
     The workloads would overwrite data that has their names, and the checkers assume that they begin with nothing.
     """
     require_direct_reach(cluster)
     async with create_client(cluster) as client:
-        if kind := await _find_data(client):
-            raise TenfoldError(
-                Code.CONDITION_FAILED,
-                f"an experiment needs an empty cluster, and the one {cluster.location} has {kind}; "
-                "`tenfold reset` deletes all its data",
-            )
-        await client.kv.put(USED_MARK, "")
+        try:
+            kinds = await find_data(client)
+        except TenfoldError as error:
+            raise _refusal(f"it cannot tell whether the one {cluster.location} is: {error.message}") from None
+        if kinds:
+            raise _refusal(f"the one {cluster.location} has {', '.join(kinds)}; `tenfold reset` deletes all its data")
+        try:
+            await client.kv.put(USED_MARK, "", if_version=0)
+        except VersionMismatch:
+            raise _refusal(f"another experiment has just begun on the one {cluster.location}") from None
 
 
-async def _find_data(client: Client) -> str:
-    """Return what kind of data the cluster holds, or "" if none was found."""
-    async for entry in client.kv.scan():
-        if not entry.key.startswith(OWN_KEY_PREFIX):
-            return "keys"
-    listings: dict[str, Callable[[], Awaitable[Sequence[object]]]] = {
-        "buckets": client.blob.buckets,
-        "queues": client.queue.list,
-        "tables": client.items.names,
-        "topics": client.stream.list,
-    }
-    for kind, list_all in listings.items():
-        if await list_all():
-            return kind
-    return ""
+def _refusal(reason: str) -> TenfoldError:
+    return TenfoldError(Code.CONDITION_FAILED, f"an experiment needs an empty cluster, and {reason}")

@@ -246,6 +246,7 @@ async def _run_and_report(
     verbose: bool,
 ) -> int:
     """Run an experiment on a temporary cluster or a running one, print its verdict, and return the exit code."""
+    from tenfold.chaos.base.saved_settings import keeping_settings
     from tenfold.chaos.selftest import experiment
     from tenfold.chaos.selftest.workloads.requirements import require_postgres
 
@@ -259,12 +260,13 @@ async def _run_and_report(
         advice = f"its files are in {results if in_groups else results / 'cluster'}"
     else:
         with _reserving_violation_code():
-            async with open_cluster(directory or DEFAULT_DIRECTORY) as cluster:
+            directory = directory or DEFAULT_DIRECTORY
+            async with open_cluster(directory) as cluster:
                 options = await _prepare_running_cluster(cluster, options, context)
                 results = create_results()
-                outcome = await _perform(
-                    partial(experiment.run_on, cluster), options, results, output, in_groups=in_groups, verbose=verbose
-                )
+                run_on = partial(experiment.run_on, cluster)
+                async with keeping_settings(cluster, directory):
+                    outcome = await _perform(run_on, options, results, output, in_groups=in_groups, verbose=verbose)
         advice = "see `tenfold status`"
     with _reserving_violation_code():
         code = print_verdict(outcome.check, output, results / experiment.REPORT, verbose=verbose)

@@ -19,16 +19,11 @@ EDGE_PORTS = b"{edge}/port/"
 CACHE_SETTINGS = b"{cache}/"
 SEARCH_ATTACHMENTS = b"{search}/"
 """By index name, the state of syncing a search index with its source: a table, a topic or a key prefix."""
-SYSTEM_PREFIXES = (
-    EDGE,
-    CACHE_SETTINGS,
-    SEARCH_ATTACHMENTS,
-    b"{search-cursors}/",
-    b"{search-templates}/",
-    b"{postgres}/",
-    b"edge-limit/",
-    b"{kafka}/",
-)
+RUNTIME_PREFIXES = (EDGE_NODES, EDGE_PURGES, b"edge-limit/", b"{postgres}/", b"{search-cursors}/")
+"""The prefixes of the keys that services write for their own operation. They are neither data nor a user's settings."""
+SERVER_SETTINGS_PREFIXES = (CACHE_SETTINGS, b"{kafka}/")
+"""The prefixes of the settings that a cluster can have and still count as empty."""
+SYSTEM_PREFIXES = (EDGE, SEARCH_ATTACHMENTS, b"{search-templates}/", *SERVER_SETTINGS_PREFIXES, *RUNTIME_PREFIXES)
 """The prefixes of the keys in which other services keep their settings."""
 STREAM_SNAPSHOT = re.compile(rb"\{([^{}]+)\}/tenfold-states/")
 """The keys that store state rebuilt from a topic's events (event sourcing). Group 1 is the topic's name."""

@@ -17,7 +17,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from enum import StrEnum
 from pathlib import Path
 
@@ -43,17 +43,25 @@ class CleanupAction(StrEnum):
     """Delete the directory of a temporary cluster."""
 
 
-@contextlib.contextmanager
-def janitor(chore: CleanupAction, directory: Path) -> Iterator[None]:
+def janitor(chore: CleanupAction, directory: Path) -> contextlib.AbstractContextManager[None]:
     """Have another process do the chore if this one dies within the block."""
-    command = [sys.executable, "-P", "-m", __name__, chore, str(directory.resolve())]
+    return run_after_death(__name__, chore, str(directory.resolve()))
+
+
+@contextlib.contextmanager
+def run_after_death(module: str, *arguments: str, cwd: str = "/", variables: Mapping[str, str] = {}) -> Iterator[None]:
+    """Have a janitor run `module` as a script if this process dies within the block.
+
+    It gets the environment of a node, with `variables` added.
+    """
+    command = [sys.executable, "-P", "-m", module, *arguments]
     waiter = subprocess.Popen(
         ["/bin/sh", "-c", WAIT_THEN_EXECUTE, "janitor", *command],
         stdin=subprocess.PIPE,
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,
-        cwd="/",
-        env=node_command.environment(),
+        cwd=cwd,
+        env={**node_command.environment(), **variables},
         start_new_session=True,
     )
     try:

@@ -82,10 +82,21 @@ class LocalFaults(ProcessFaults):
         Returns the removed rules, once the nodes accept connections, which may be before they have leaders. This needs
         no majority.
         """
+        self._release_processes()
+        removed = await super().heal()
+        await self._start_down_nodes()
+        return removed
+
+    async def revive_nodes(self) -> None:
+        """Like `heal`, but keep the rules."""
+        self._release_processes()
+        await self._start_down_nodes()
+
+    def _release_processes(self) -> None:
         alive = [*self._launcher.processes(self._launcher.cluster_file.names)]
         self._launcher.resume(alive)
         self._launcher.fill(alive, full=False)
-        removed = await super().heal()
+
+    async def _start_down_nodes(self) -> None:
         if down := self._launcher.down_nodes():
             await self._launcher.start(down)
-        return removed

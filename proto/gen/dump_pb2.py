@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1ctenfold/proto/gen/dump.proto\x12\ntenfold.v1\"\x13\n\x11\x44umpSettleRequest\"4\n\x0f\x44umpSettleReply\x12\x0e\n\x06shards\x18\x01 \x03(\r\x12\x11\n\tprotocols\x18\x02 \x03(\t\"<\n\x0f\x44umpReadRequest\x12\x11\n\tprotocols\x18\x01 \x03(\t\x12\x16\n\x0ewith_generated\x18\x02 \x01(\x08\"C\n\rDumpReadReply\x12\x0e\n\x06shards\x18\x01 \x03(\r\x12\x11\n\tprotocols\x18\x02 \x03(\t\x12\x0f\n\x07records\x18\x03 \x03(\x0c\"T\n\rBrowseRequest\x12\x0f\n\x07service\x18\x01 \x01(\t\x12\x15\n\x08resource\x18\x02 \x01(\tH\x00\x88\x01\x01\x12\x0e\n\x06prefix\x18\x03 \x01(\tB\x0b\n\t_resource\"+\n\rBrowsedRecord\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t\"\xad\x01\n\x0b\x42rowseReply\x12\x0e\n\x06shards\x18\x01 \x03(\r\x12\x33\n\x06\x63ounts\x18\x02 \x03(\x0b\x32#.tenfold.v1.BrowseReply.CountsEntry\x12*\n\x07records\x18\x03 \x03(\x0b\x32\x19.tenfold.v1.BrowsedRecord\x1a-\n\x0b\x43ountsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x32\xca\x01\n\x04\x44ump\x12\x44\n\x06Settle\x12\x1d.tenfold.v1.DumpSettleRequest\x1a\x1b.tenfold.v1.DumpSettleReply\x12>\n\x04Read\x12\x1b.tenfold.v1.DumpReadRequest\x1a\x19.tenfold.v1.DumpReadReply\x12<\n\x06\x42rowse\x12\x19.tenfold.v1.BrowseRequest\x1a\x17.tenfold.v1.BrowseReplyb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1ctenfold/proto/gen/dump.proto\x12\ntenfold.v1\"\x13\n\x11\x44umpSettleRequest\"4\n\x0f\x44umpSettleReply\x12\x0e\n\x06shards\x18\x01 \x03(\r\x12\x11\n\tprotocols\x18\x02 \x03(\t\"<\n\x0f\x44umpReadRequest\x12\x11\n\tprotocols\x18\x01 \x03(\t\x12\x16\n\x0ewith_generated\x18\x02 \x01(\x08\"C\n\rDumpReadReply\x12\x0e\n\x06shards\x18\x01 \x03(\r\x12\x11\n\tprotocols\x18\x02 \x03(\t\x12\x0f\n\x07records\x18\x03 \x03(\x0c\"T\n\rBrowseRequest\x12\x0f\n\x07service\x18\x01 \x01(\t\x12\x15\n\x08resource\x18\x02 \x01(\tH\x00\x88\x01\x01\x12\x0e\n\x06prefix\x18\x03 \x01(\tB\x0b\n\t_resource\"+\n\rBrowsedRecord\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t\"\xad\x01\n\x0b\x42rowseReply\x12\x0e\n\x06shards\x18\x01 \x03(\r\x12\x33\n\x06\x63ounts\x18\x02 \x03(\x0b\x32#.tenfold.v1.BrowseReply.CountsEntry\x12*\n\x07records\x18\x03 \x03(\x0b\x32\x19.tenfold.v1.BrowsedRecord\x1a-\n\x0b\x43ountsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"\x11\n\x0f\x46indDataRequest\"\xb2\x01\n\rFindDataReply\x12\x0e\n\x06shards\x18\x01 \x03(\r\x12\r\n\x05kinds\x18\x02 \x03(\t\x12\x10\n\x08\x65xamined\x18\x03 \x03(\t\x12=\n\nunexamined\x18\x04 \x03(\x0b\x32).tenfold.v1.FindDataReply.UnexaminedEntry\x1a\x31\n\x0fUnexaminedEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x32\x8e\x02\n\x04\x44ump\x12\x44\n\x06Settle\x12\x1d.tenfold.v1.DumpSettleRequest\x1a\x1b.tenfold.v1.DumpSettleReply\x12>\n\x04Read\x12\x1b.tenfold.v1.DumpReadRequest\x1a\x19.tenfold.v1.DumpReadReply\x12<\n\x06\x42rowse\x12\x19.tenfold.v1.BrowseRequest\x1a\x17.tenfold.v1.BrowseReply\x12\x42\n\x08\x46indData\x12\x1b.tenfold.v1.FindDataRequest\x1a\x19.tenfold.v1.FindDataReplyb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -33,6 +33,8 @@ if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_BROWSEREPLY_COUNTSENTRY']._loaded_options = None
   _globals['_BROWSEREPLY_COUNTSENTRY']._serialized_options = b'8\001'
+  _globals['_FINDDATAREPLY_UNEXAMINEDENTRY']._loaded_options = None
+  _globals['_FINDDATAREPLY_UNEXAMINEDENTRY']._serialized_options = b'8\001'
   _globals['_DUMPSETTLEREQUEST']._serialized_start=44
   _globals['_DUMPSETTLEREQUEST']._serialized_end=63
   _globals['_DUMPSETTLEREPLY']._serialized_start=65
@@ -49,6 +51,12 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_BROWSEREPLY']._serialized_end=555
   _globals['_BROWSEREPLY_COUNTSENTRY']._serialized_start=510
   _globals['_BROWSEREPLY_COUNTSENTRY']._serialized_end=555
-  _globals['_DUMP']._serialized_start=558
-  _globals['_DUMP']._serialized_end=760
+  _globals['_FINDDATAREQUEST']._serialized_start=557
+  _globals['_FINDDATAREQUEST']._serialized_end=574
+  _globals['_FINDDATAREPLY']._serialized_start=577
+  _globals['_FINDDATAREPLY']._serialized_end=755
+  _globals['_FINDDATAREPLY_UNEXAMINEDENTRY']._serialized_start=706
+  _globals['_FINDDATAREPLY_UNEXAMINEDENTRY']._serialized_end=755
+  _globals['_DUMP']._serialized_start=758
+  _globals['_DUMP']._serialized_end=1028
 # @@protoc_insertion_point(module_scope)

@@ -28,7 +28,7 @@ from tenfold import Client, PermissionDenied, SyncClient, SyncLocalCluster, Unau
 from tenfold.cluster.wire.secure import TokenDial
 from tenfold.proto.gen.backup_pb2 import ResumeRequest
 from tenfold.proto.gen.blob_pb2 import ListChunks
-from tenfold.proto.gen.dump_pb2 import BrowseRequest, DumpReadRequest, DumpSettleRequest
+from tenfold.proto.gen.dump_pb2 import BrowseRequest, DumpReadRequest, DumpSettleRequest, FindDataRequest
 from tenfold.proto.gen.explain_pb2 import InspectRequest
 from tenfold.proto.gen.fault_pb2 import FaultRule
 from tenfold.proto.gen.node_pb2 import CallRequest, DrainRequest
@@ -134,6 +134,7 @@ async def test_only_an_administrator_of_the_cluster_may_call_its_other_services(
         ("Explain", "Time"): CallRequest(),
         ("Explain", "Inspect"): InspectRequest(),
         ("Dump", "Browse"): BrowseRequest(),
+        ("Dump", "FindData"): FindDataRequest(),
         ("Reset", "Run"): ResetRequest(),
         ("Backup", "Resume"): ResumeRequest(),
         ("Node", "Drain"): DrainRequest(node="n9"),

@@ -22,6 +22,7 @@ Some names are short because they are part of the released client API or of the 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from types import MappingProxyType
 
 import apsw
 
@@ -78,6 +79,7 @@ PRIMARY KEY(upload, number)) WITHOUT ROWID;
     kept_tables = ("need", "retired", "floor")
     """The tables that a reset, which deletes all stored data, does not empty. `need` holds the reference counts."""
     restored_tables = ("need",)
+    data_queries = MappingProxyType({"buckets": "SELECT 1 FROM bucket"})
 
     def __init__(self, connection: apsw.Connection) -> None:
         super().__init__(connection)

@@ -102,6 +102,11 @@ class BaseStore(Generic[Op, Query]):
     """The tables that a reset does not empty."""
     restored_tables: tuple[str, ...] = ()
     """Those of `kept_tables` that a snapshot holds all the same."""
+    data_queries: Mapping[str, str] | None = None
+    """By a plural noun for a kind of users' data, a quick query that returns a row if there is any.
+
+    By default, every row that a reset would delete counts as data. Set this if some rows are only bookkeeping.
+    """
     _op_type: type[Op]
     _query_type: type[Query]
     _method_names: Mapping[type[Message], Mapping[int, str]]

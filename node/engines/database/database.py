@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import importlib
 from array import array
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Protocol
 
 import apsw
@@ -25,7 +25,7 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.extensions import Part
 from tenfold.cluster.ports import ReadView
 from tenfold.node.engines.database.batched_migrations import BatchedMigration
-from tenfold.node.engines.database.migrations import CREATE_VERSION_TABLE, list_tables, migrate
+from tenfold.node.engines.database.migrations import CREATE_VERSION_TABLE, list_tables, migrate, tables_created_by
 from tenfold.node.engines.database.outbox import OutboxReader
 from tenfold.node.engines.database.wipe import SELECT_TABLES, delete_rows
 from tenfold.proto.gen.txn_pb2 import Txn, TxnAnswer, TxnOp, TxnQuery
@@ -56,6 +56,8 @@ class StoreProtocol(Protocol):
     """The tables that a reset does not empty, but leaves to `wipe_kept_tables`."""
     restored_tables: tuple[str, ...]
     """Those of `kept_tables` that a snapshot holds all the same. Its rows replace those with the same key."""
+    data_queries: Mapping[str, str] | None
+    """By kind of users' data, a query that returns a row if there is any. None counts all rows that are not kept."""
 
     def finish_restore(self) -> None:
         """Adjust the rows that a snapshot has put back."""
@@ -94,6 +96,8 @@ class Database:
     schema = """
         CREATE TABLE outbox(number INTEGER PRIMARY KEY AUTOINCREMENT, op BLOB);
         CREATE TABLE inbox(shard INTEGER PRIMARY KEY, number INTEGER)"""
+    pending_tables: tuple[str, ...] = ("outbox",)
+    """The tables of operations that have yet to reach their stores."""
 
     def __init__(self, connection: apsw.Connection) -> None:
         self._connection = connection
@@ -247,6 +251,17 @@ class Database:
         if has_changed_rows:
             self._open_stores(self._connection)  # Replacing the stores discards the rows that they have cached.
         return rows_left > 0
+
+    def find_data(self) -> set[str]:
+        """Return the kinds of users' data in this database. Operations that are yet to be applied count too."""
+        queries = [("operations in progress", f"SELECT 1 FROM {table}") for table in self.pending_tables]
+        for name, store in self.stores.items():
+            if store.data_queries is not None:
+                queries += store.data_queries.items()
+                continue
+            tables = tables_created_by(store.schema, *store.changes).keys() - store.kept_tables - {"sqlite_sequence"}
+            queries += [(f"data of the service {name}", f'SELECT 1 FROM "{table}"') for table in tables]
+        return {kind for kind, query in queries if self.sql(f"{query} LIMIT 1").fetchall()}
 
     def snapshot_tables(self) -> list[str]:
         """Return the tables that a snapshot holds, in the order in which they are restored.

@@ -45,14 +45,14 @@ def migrate(
 
 def _check_tables(existing_tables: Mapping[str, str], applied_scripts: Sequence[str]) -> None:
     """Raise ValueError unless every table of `applied_scripts` exists with the same columns."""
-    for table, expected in _tables_created_by(*applied_scripts).items():
+    for table, expected in tables_created_by(*applied_scripts).items():
         actual = existing_tables.get(table, "")
         if actual != expected and _columns_of(actual) != _columns_of(expected):
             raise ValueError(f"the table {table} was created with a different `schema`; {REMEDY}")
 
 
 @cache
-def _tables_created_by(*scripts: str) -> Mapping[str, str]:
+def tables_created_by(*scripts: str) -> Mapping[str, str]:
     """Run the scripts in an empty database and return its CREATE statements, by table name."""
     return dict(apsw.Connection(":memory:").execute(";".join((*scripts, SELECT_TABLES))))
 

@@ -15,6 +15,8 @@ commit has already prepared, or that another shard has committed. Such an operat
 
 from __future__ import annotations
 
+from types import MappingProxyType
+
 import msgspec
 
 from tenfold.cluster.errors import Code, TenfoldError, invalid
@@ -40,6 +42,7 @@ class Store(BaseStore[FanoutOp, FanoutQuery]):
         CREATE TABLE fanout_topic(name BLOB PRIMARY KEY, version INTEGER, description BLOB);
         CREATE TABLE fanout_published(
             sequence INTEGER PRIMARY KEY, topic BLOB, key TEXT, id TEXT, UNIQUE(topic, key))"""
+    data_queries = MappingProxyType({"SNS topics": "SELECT 1 FROM fanout_topic"})
 
     def set(self, op: FanoutOp, call: CallContext) -> FanoutResult:
         """Create a topic or replace its description, with a compare-and-swap on its version.

@@ -9,6 +9,7 @@ it from earlier graphs of the same name. A graph's *position* is its epoch and i
 from __future__ import annotations
 
 from dataclasses import astuple, dataclass
+from types import MappingProxyType
 
 import apsw
 
@@ -64,6 +65,7 @@ class Store(BaseStore[GraphOp, GraphQuery]):
         CREATE UNIQUE INDEX graph_entity_by_key ON graph_entity(epoch, key);
         CREATE INDEX graph_entity_by_version ON graph_entity(epoch, version);
         CREATE INDEX graph_tombstone ON graph_entity(epoch, version) WHERE data=x''"""
+    data_queries = MappingProxyType({"graphs": "SELECT 1 FROM graph JOIN graph_entity USING(epoch) WHERE data<>x''"})
 
     def __init__(self, connection: apsw.Connection) -> None:
         super().__init__(connection)

@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Sequence
+from types import MappingProxyType
 
 import apsw
 import msgspec
@@ -68,6 +69,10 @@ UPSERT_ITEM = (
 )
 """Unlike INSERT OR REPLACE, this leaves an existing row where it is, so that no other page changes."""
 DELETE_ITEM = "DELETE FROM item WHERE tbl=? AND part=? AND sort=?"
+SELECT_USERS_ITEMS = f"""
+    SELECT 1 FROM item WHERE CASE tbl WHEN '{WIDE_TABLE_PREFIX.rstrip(".")}'
+        THEN CAST(document AS TEXT) ->> '$.Schema.S' ->> '$.keyspaces' IS NOT '{{}}' ELSE 1 END"""
+"""Includes the descriptions of tables. Cassandra's schema is one item, which outlasts its last keyspace."""
 
 ADD_EXPIRY_SETTINGS_AND_STREAMS = """
     ALTER TABLE item ADD COLUMN ends INTEGER;
@@ -90,6 +95,7 @@ class Store(BaseStore[ItemOp, ItemQuery]):
         CREATE TABLE item(tbl TEXT, part BLOB, sort BLOB, version INTEGER, document TEXT, PRIMARY KEY(tbl, part, sort));
         CREATE TABLE gone(tbl TEXT PRIMARY KEY, version INTEGER) WITHOUT ROWID"""
     changes = (ADD_EXPIRY_SETTINGS_AND_STREAMS,)
+    data_queries = MappingProxyType({"item tables or Cassandra keyspaces": SELECT_USERS_ITEMS})
 
     def __init__(self, connection: apsw.Connection) -> None:
         super().__init__(connection)

@@ -7,6 +7,7 @@ the first request, so that a node without MongoDB clients does not load them.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from types import MappingProxyType
 
 from tenfold.node.engines.database.base import BaseStore
 from tenfold.node.engines.database.database import Database
@@ -60,6 +61,7 @@ class Store(BaseStore[MongoOp, MongoQuery]):
         CREATE TABLE mongo_staged_document(record INTEGER PRIMARY KEY, stage INTEGER, revision BLOB, body BLOB);
         CREATE TABLE mongo_staged_entry(key BLOB PRIMARY KEY, record INTEGER, stage INTEGER) WITHOUT ROWID""",
     )
+    data_queries = MappingProxyType({"MongoDB collections": "SELECT 1 FROM mongo_collection"})
 
     def locks(self, op: TxnOp) -> Iterable[tuple[bytes, bool]]:
         """Lock the operation's key. Operations on collections also share the lock that a barrier takes exclusively."""

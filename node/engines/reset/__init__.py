@@ -3,5 +3,6 @@
 background.py  the RPC service, and the tasks that follow the shard map
 driver.py      the metadata leader's side: the order of the steps
 shards.py      a shard leader's side: the log entries that empty one shard
+contents.py    whether a node holds any data that a reset would delete
 hook.py        how an engine or a protocol takes part, if it has state outside the shards
 """

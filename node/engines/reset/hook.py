@@ -15,6 +15,10 @@ class WipeBlocked(Exception):
     """This node cannot delete the data now. The message says what the reset is waiting for."""
 
 
+class NotExaminable(Exception):
+    """This node cannot tell whether a service holds data. The message says why."""
+
+
 class NotRestorable(Exception):
     """A snapshot cannot bring the data back as it was. The message says why."""
 
@@ -77,6 +81,16 @@ class ResetHook:
         This is called on every node, repeatedly, until it returns normally on one of them. A node that cannot delete
         the data, such as a Postgres standby, raises WipeBlocked.
         """
+
+    async def find_data(self) -> str:
+        """Return a plural noun for the users' data that the service holds outside the shards, or "" if it has none.
+
+        A node that cannot tell, such as a Postgres standby, raises NotExaminable, and another node must then answer.
+        By default, no node can tell for a service that has data of its own.
+        """
+        if type(self).wipe_own_data is not ResetHook.wipe_own_data:
+            raise NotExaminable(f"{type(self).__name__} has no method `find_data`")
+        return ""
 
     async def save(self, lifetime: Lifetime) -> SavedState | None:
         """Return what a snapshot needs besides the shards' rows, if anything. Raises NotRestorable.

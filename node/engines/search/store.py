@@ -24,6 +24,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Iterable
+from types import MappingProxyType
 from typing import NamedTuple
 
 import apsw
@@ -72,6 +73,7 @@ class Store(BaseStore[SearchOps, SearchQuery]):
 
     kept_tables = ("known",)  # a reset, which deletes all data, calls `wipe_kept_tables` instead of emptying these
     restored_tables = ("known",)
+    data_queries = MappingProxyType({"search indexes": "SELECT 1 FROM home"})
 
     def __init__(self, database: apsw.Connection) -> None:
         super().__init__(database)

@@ -20,6 +20,7 @@ tables, a `part` is a partition, its `holder` is its owner, and `about` is its c
 from __future__ import annotations
 
 from collections.abc import Sequence
+from types import MappingProxyType
 from typing import NamedTuple
 
 import xxhash
@@ -115,6 +116,7 @@ number INTEGER, news INTEGER,
             PRIMARY KEY(grp, name, topic, partition)) WITHOUT ROWID;
         CREATE INDEX stream_row_news ON stream_row(grp, name) WHERE news"""
     batched_migrations = (ROWS_BY_PARTITION,)
+    data_queries = MappingProxyType({"states of stream processors": "SELECT 1 FROM stream_row"})
 
     # -- membership ----------------------------------------------------------------------------------------------------
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from types import MappingProxyType
+
 from tenfold.node.engines.database.base import BaseStore, CallContext
 from tenfold.proto.gen.txn_pb2 import TxnOp
 from tenfold.proto.gen.zookeeper_pb2 import ZkBatch, ZkResults
@@ -31,6 +33,7 @@ class Store(BaseStore[ZkBatch, ZkBatch]):
     kept_tables = ("zk_node", "zk_session", "zk_event")
     """A reset deletes the znodes as a client would, so that sessions stay open and their watches fire."""
     restored_tables = ("zk_node",)
+    data_queries = MappingProxyType({"znodes": "SELECT 1 FROM zk_node WHERE czxid OR length(data)"})
 
     def do(self, batch: ZkBatch, call: CallContext) -> ZkResults:
         from tenfold.node.engines.zookeeper.requests import run_writes

@@ -16,6 +16,10 @@ class FallbackReset(ResetHook):
     def __init__(self, url: str) -> None:
         self._url = url
 
+    async def find_data(self) -> str:
+        """Report nothing: the emulator is no part of the cluster, so no fault and no workload reaches it."""
+        return ""
+
     async def save(self, lifetime: Lifetime) -> SavedState | None:
         raise NotRestorable("the AWS fallback has data that a snapshot cannot hold")
 

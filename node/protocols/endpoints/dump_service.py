@@ -13,12 +13,14 @@ import msgspec
 
 from tenfold.client.dump import BROWSED_CHARACTERS_MAX, BROWSED_MAX, BROWSED_SERVICES, Record
 from tenfold.cluster import extensions
-from tenfold.cluster.errors import invalid
+from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.extensions import Part
+from tenfold.cluster.protocols import PROTOCOLS
 from tenfold.cluster.types import META_SHARD
+from tenfold.node.engines.reset.contents import find_data_in_shard, find_data_outside_shards
 from tenfold.node.engines.two_phase_commit.recovery import finish_now
 from tenfold.node.late_imports import load_module
-from tenfold.node.protocols.endpoints.registry import Endpoints
+from tenfold.node.protocols.endpoints.registry import Endpoints, has_data_directory
 from tenfold.node.replication.replica import Replica
 from tenfold.proto.gen.dump_pb2 import (
     BrowsedRecord,
@@ -28,6 +30,8 @@ from tenfold.proto.gen.dump_pb2 import (
     DumpReadRequest,
     DumpSettleReply,
     DumpSettleRequest,
+    FindDataReply,
+    FindDataRequest,
 )
 
 RECORDS_PER_TURN = 200
@@ -119,6 +123,26 @@ class DumpService:
             counts=dict(sorted(counts.items())[:BROWSED_MAX]),
             records=map(_shorten, _first_by_key(records)),
         )
+
+    async def find_data(self, request: FindDataRequest, context: object) -> FindDataReply:
+        """Return the kinds of users' data that this node holds as a leader. Raises UNAVAILABLE if it cannot tell."""
+        endpoints = self._endpoints
+        if not endpoints.is_open:
+            raise TenfoldError(Code.UNAVAILABLE, "it is still starting")
+        for name in filter(endpoints.is_in_use, PROTOCOLS):
+            with suppress(RuntimeError):  # If the protocol has files here, it is reported below.
+                await endpoints.start_and_wait(name)  # It may still be starting, and has no hook until then.
+        replicas = self._led_replicas()
+        reply = await find_data_outside_shards(endpoints.reset_hooks)
+        for name in PROTOCOLS:
+            if has_data_directory(name) and not endpoints.is_in_use(name):
+                reply.unexamined[name] = "it has files on a node, but does not run there"
+        for replica in replicas:
+            if replica in self._led_replicas():
+                reply.kinds.extend(find_data_in_shard(replica))
+                reply.shards.append(replica.shard)
+            await asyncio.sleep(0)
+        return reply
 
     async def _read_service(self, service: str, replicas: list[Replica]) -> AsyncIterator[Record]:
         """Yield the records of one of the BROWSED_SERVICES, and let other tasks run meanwhile."""

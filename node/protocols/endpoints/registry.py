@@ -124,7 +124,7 @@ class Endpoints:
         }
         """The reason why an enabled protocol cannot be served, by protocol."""
         served = {*settings.enabled_protocols, CACHE_PROTOCOL}
-        self._eager = {name for name in served if name in previously_used or Path(name).exists()}
+        self._eager = {name for name in served if name in previously_used or has_data_directory(name)}
         """The protocols that start without waiting for a connection: they had clients in the last run, or they have
         a data directory on this node, which other nodes may need."""
         self._on_started = on_started
@@ -437,6 +437,11 @@ class Endpoints:
     async def wait_closed(self) -> None:
         """After the node has stopped, wait for the protocols that can finish their requests without it."""
         await asyncio.gather(*(stopping for name, stopping in self._stopping.items() if PROTOCOLS[name].outlives_node))
+
+
+def has_data_directory(name: str) -> bool:
+    """Return whether a protocol keeps files of its own in the node's directory, which is the working directory."""
+    return Path(name).exists()
 
 
 def _missing_requirement(name: str) -> str:

@@ -8,11 +8,12 @@ from __future__ import annotations
 import asyncio
 
 from tenfold.cluster.protocols import ProtocolSettings
+from tenfold.node.engines.postgres.contents import has_user_objects
 from tenfold.node.engines.postgres.errors import ServerError
 from tenfold.node.engines.postgres.saved_server import SavedServer, SnapshotContext
 from tenfold.node.engines.postgres.server import Server
 from tenfold.node.engines.postgres.wipe import ServerWiper
-from tenfold.node.engines.reset.hook import Lifetime, NotRestorable, ResetHook, SavedState, WipeBlocked
+from tenfold.node.engines.reset.hook import Lifetime, NotExaminable, NotRestorable, ResetHook, SavedState, WipeBlocked
 from tenfold.node.protocols.postgres.proxy import Proxy
 
 
@@ -22,6 +23,7 @@ class PostgresReset(ResetHook):
     def __init__(self, proxy: Proxy, settings: ProtocolSettings, server: Server) -> None:
         self._proxy = proxy
         self._settings = settings
+        self._server = server
         self._wiper = ServerWiper(server, settings.secret)
         self._snapshots = SnapshotContext(server, self._wiper, proxy.roll_back_idle_sessions)
         self._lock = asyncio.Lock()
@@ -45,6 +47,14 @@ class PostgresReset(ResetHook):
             except ServerError as error:
                 raise WipeBlocked(str(error)) from None
             self._last_reset = reset
+
+    async def find_data(self) -> str:
+        if not self._proxy.has_local_primary or not self._proxy.has_valid_lease:
+            raise NotExaminable("it has no primary; see `tenfold sql status`")
+        try:
+            return "SQL tables or databases" if await has_user_objects(self._server.socket_path) else ""
+        except ServerError as error:
+            raise NotExaminable(str(error)) from None
 
     async def save(self, lifetime: Lifetime) -> SavedState:
         if not self._proxy.has_local_primary:

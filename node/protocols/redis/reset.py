@@ -10,8 +10,12 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 
 from tenfold.client.cache import DATABASES, default_settings
+from tenfold.client.cache.settings import MEMCACHED_DATABASE
+from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.types import META_SHARD
 from tenfold.node.engines.cache.change_feed import wait_for_deliveries
 from tenfold.node.engines.cache.engine import CacheEngine
+from tenfold.node.engines.cache.errors import RedisError
 from tenfold.node.engines.cache.memory.expiring_hash import ExpiringHash
 from tenfold.node.engines.cache.memory.keyspace import Keyspace
 from tenfold.node.engines.cache.memory.values import pack
@@ -86,6 +90,22 @@ class RedisReset(ResetHook):
         if has_custom_settings or has_functions_or_notifications or self._engine.env.memcached.flush_at_ms:
             # `SettingsWatch` also notices the change by itself, but perhaps only after the reset has ended.
             await self._settings.load()
+
+    async def find_data(self) -> str:
+        """Report the keys in memory, and the writes that have not reached the key-value store yet."""
+        for replica in self._engine.env.host.node.shards.led_replicas():
+            if replica.shard == META_SHARD:
+                continue
+            try:  # With the lease, the keys that the previous leader hands over have arrived.
+                state = await self._engine.leases.wait_for_lease(replica.shard)
+            except (RedisError, TimeoutError):
+                raise TenfoldError(Code.UNAVAILABLE, f"the cache does not serve shard {replica.shard}") from None
+            if any(store.writes.uncommitted_keys() for store in (*state.stores.values(), *state.draining)):
+                return "Redis keys"
+            for space in state.spaces.values():
+                if any(map(space.is_live_in_memory, space.data)):
+                    return "Memcached items" if space.db == MEMCACHED_DATABASE else "Redis keys"
+        return ""
 
     async def save(self, lifetime: Lifetime) -> SavedState:
         """Copy what is only in memory. The keys of durable and persisted databases are among the shards' rows."""

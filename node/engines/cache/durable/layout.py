@@ -194,3 +194,12 @@ def scan_records(view: ReadView, prefix: bytes, start: bytes = b"") -> Iterator[
     for name, stored in view.scan(prefix + start, end_of(prefix)):
         if len(name) == length:  # A longer name is a piece.
             yield name[len(prefix) :], record_data(view, name, stored)
+
+
+def has_keys(view: ReadView, db: int) -> bool:
+    """Return whether a database has a key, or a committed transaction that may still add one."""
+    names = RecordNames(db)
+    stored = view.get(names.meta)
+    meta = DatabaseRecord() if stored is None else msgspec.msgpack.decode(stored, type=DatabaseRecord)
+    heads = names.heads(meta.generation)
+    return any(view.scan(heads, end_of(heads))) or view.get(names.commit_mark) is not None

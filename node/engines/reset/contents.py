@@ -1,0 +1,47 @@
+"""Finds out whether a node holds any of the users' data, without reading it. See docs/internals/dump.md.
+
+It asks whatever a reset empties: the state machines, the stores of the shard database, and the reset hooks. A service
+that does not say which of its rows are data has all of them counted, so a new one is covered without any code.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.node.engines.database.machine import SqlMachine
+from tenfold.node.engines.reset.hook import NotExaminable, ResetHook
+from tenfold.node.replication.replica import Replica
+from tenfold.node.replication.state_machine.interface import BookkeepingMachine
+from tenfold.proto.gen.dump_pb2 import FindDataReply
+
+
+def find_data_in_shard(replica: Replica) -> set[str]:
+    """Return kinds of users' data that a data shard holds. Raises UNAVAILABLE if one of its stores cannot be used."""
+    kinds = set()
+    for name, machine in replica.applier.machines.items():
+        view = replica.state.view(name)
+        if isinstance(machine, SqlMachine):
+            if machine.used(view):
+                database = machine.reader(view)
+                if database.unusable:
+                    raise TenfoldError(Code.UNAVAILABLE, database.unusable)
+                kinds |= database.find_data()
+        elif isinstance(machine, BookkeepingMachine):
+            kinds.add(machine.find_data(view))
+        elif any(view.scan(b"", b"")):
+            kinds.add(f"data of the service {name}")
+    return kinds - {""}
+
+
+async def find_data_outside_shards(hooks: Mapping[str, ResetHook]) -> FindDataReply:
+    """Ask each hook for the data that its service keeps in memory or replicates by itself."""
+    reply = FindDataReply()
+    for name, hook in list(hooks.items()):
+        try:
+            if kind := await hook.find_data():
+                reply.kinds.append(kind)
+            reply.examined.append(name)
+        except NotExaminable as error:
+            reply.unexamined[name] = str(error)
+    return reply
