@@ -27,6 +27,8 @@ from functools import partial
 from queue import SimpleQueue
 from typing import Any, NamedTuple, ParamSpec, TypeVar
 
+from tenfold.client.core.client_thread import CALLER_IS_DAEMON, ClientThread
+
 P = ParamSpec("P")
 R = TypeVar("R")
 
@@ -75,7 +77,7 @@ class ReusedThreads(Executor):
 
     def _start_thread(self) -> SimpleQueue[_Job | None]:
         inbox: SimpleQueue[_Job | None] = SimpleQueue()
-        thread = threading.Thread(target=self._serve, args=(inbox,), name="tenfold-callback", daemon=True)
+        thread = ClientThread(partial(self._serve, inbox), "tenfold-callback")
         thread.start()
         self._threads.add(thread)
         return inbox
@@ -141,6 +143,7 @@ class UserThreads:
     def start(self, function: Callable[..., R], *arguments: object) -> asyncio.Future[R]:
         """Start or queue a call, and return its future. Raises RuntimeError if the system cannot start a thread."""
         call = _Call(function, arguments, copy_context())
+        call.context.run(CALLER_IS_DAEMON.set, threading.current_thread().daemon)
         outcome: asyncio.Future[R] = asyncio.get_running_loop().create_future()
         if self._running < self._limit or _IS_NESTED.get():
             self._launch(call, outcome)
@@ -218,5 +221,11 @@ class UserThreads:
             atexit.unregister(self._finish_at_exit)
 
     def _finish_at_exit(self, owner_pid: int) -> None:
-        if os.getpid() == owner_pid:  # A forked child has none of the threads.
-            self._executor.shutdown()
+        """Wait for the running calls, and for the threads that they start: Python has already waited for all others."""
+        if os.getpid() != owner_pid:  # A forked child has none of the threads.
+            return
+        earlier = set(threading.enumerate())
+        self._executor.shutdown()
+        while started := [thread for thread in threading.enumerate() if not thread.daemon and thread not in earlier]:
+            with suppress(RuntimeError):  # Another thread is still starting it.
+                started[0].join()

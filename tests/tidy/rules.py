@@ -40,6 +40,7 @@ ADAPTERS = (
     "client/cli/",
     "client/ui/",
     "client/core/sync_wrapper.py",
+    "client/core/client_thread.py",
     "client/core/user_threads.py",
     "client/core/workers.py",  # It only asks which thread is calling.
     "chaos/selftest/workloads/user/waits.py",  # It only inspects users' task groups.
