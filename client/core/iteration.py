@@ -12,7 +12,8 @@ early, or if loops keep ending for no visible reason and without progress, the i
 processed it, so the next request raises an error instead of repeating it silently.
 
 A *lane* is a generator that serves one worker, which is a thread or a task. While that worker is busy with an item,
-another one gets a lane of its own or an error, so that its request cannot acknowledge the item.
+another one gets a lane of its own or an error, so that its request cannot acknowledge the item. A loop in a
+program's generator keeps its lane, whichever worker resumes that generator.
 """
 
 from __future__ import annotations
@@ -109,7 +110,7 @@ class Iteration(AsyncGenerator[T, None]):
         return self._failure is not None
 
 
-class Doubt:
+class LoopEndings:
     """Remembers how a consumer's loops have ended, to refuse a request that would repeat a processed item."""
 
     def __init__(self) -> None:
@@ -134,10 +135,10 @@ class Doubt:
 class _Lane(Generic[T]):
     """One generator of a consumer, with the worker and the loop that have its current item."""
 
-    def __init__(self, tasks: Tasks, start: Callable[[], Iteration[T]], doubt: Doubt) -> None:
+    def __init__(self, tasks: Tasks, start: Callable[[], Iteration[T]], endings: LoopEndings) -> None:
         self._tasks = tasks
         self._start = start
-        self._doubt = doubt
+        self._endings = endings
         self.items = start()
         self.worker = Worker(None)
         self.holder: ProgramLoop | None = None  # None outside a loop
@@ -158,6 +159,12 @@ class _Lane(Generic[T]):
         """Whether its worker neither has an item nor waits for one."""
         return self.worker.is_interrupted or not (self.requests or self.has_item)
 
+    def is_closed_to(self, worker: Worker) -> bool:
+        """Return whether another worker is using this lane, and `worker` does not resume its loop."""
+        if self.worker.runner is worker.runner or self.is_free:
+            return False
+        return self.worker.is_busy and not worker.resumes(self.worker)
+
     def assign(self, worker: Worker) -> None:
         """Make this the lane of `worker`."""
         if self.worker.is_interrupted:
@@ -171,7 +178,7 @@ class _Lane(Generic[T]):
         if self._is_abandoned or self.items.has_failed:
             await self._restart()
         if self._is_at_item:
-            self._doubt.unexplained = 0
+            self._endings.unexplained = 0
         self.holder, self._is_at_item = None, False
         try:
             item = await self.items.asend()
@@ -188,9 +195,9 @@ class _Lane(Generic[T]):
             if loop is None or holder.is_within(loop):
                 return holder  # A plain `next` in the body of a loop continues that loop.
             if not loop.is_within(holder) and not loop.alternates_with(holder):
-                self._doubt.note(holder.ending_when_displaced())
+                self._endings.note(holder.ending_when_displaced())
                 self.release()
-        self._doubt.raise_once()
+        self._endings.raise_once()
         if loop is not None:
             loop.note_turn()
         return loop
@@ -225,9 +232,12 @@ class _Lane(Generic[T]):
 class Deliveries(AsyncGenerator[T, None]):
     """An iterator whose items count as processed only if the worker and the loop that received them ask for more.
 
-    `start` returns a generator that begins at the first unprocessed item. It is called again after an interruption.
-    With `is_divisible`, several such generators can run at once, and each item goes to one of them.
-    All iterators of a consumer share its `doubt`. `caller` is the frame that has asked the consumer for this one.
+    - `start` returns a generator that begins at the first unprocessed item. It is called again after an interruption.
+    - `endings` belongs to the consumer, because a program may create a new iterator for each of its loops.
+    - `caller` is the frame that has asked the consumer for this iterator. It shows whether an `async for` did.
+    - With `lane_per_thread`, threads that ask at the same time each get a generator from `start`, which must then
+      deliver different items. Without it, the second thread is refused.
+    - `deadline_s` and `guards_own_waits` are those of `Iteration`.
     """
 
     _lanes: tuple[_Lane[T], ...] = ()  # Other threads read this, so it is replaced instead of changed.
@@ -236,19 +246,19 @@ class Deliveries(AsyncGenerator[T, None]):
         self,
         context: ClientContext,
         start: Callable[[], AsyncGenerator[T, None]],
-        doubt: Doubt,
+        *,
+        endings: LoopEndings,
         caller: FrameType | None,
         deadline_s: float | None = None,
-        *,
         guards_own_waits: bool = False,
-        is_divisible: bool = False,
+        lane_per_thread: bool = False,
     ) -> None:
         def iterate() -> Iteration[T]:
             return Iteration(context, start(), deadline_s, guards_own_waits=guards_own_waits)
 
-        self._create_lane: Callable[[], _Lane[T]] = lambda: _Lane(context.tasks, iterate, doubt)
-        self._doubt = doubt
-        self._is_divisible = is_divisible
+        self._create_lane: Callable[[], _Lane[T]] = lambda: _Lane(context.tasks, iterate, endings)
+        self._endings = endings
+        self._lane_per_thread = lane_per_thread
         self._own_loop = ProgramLoop(caller)  # It takes the items that no other loop takes, and ends with this object.
         self._lanes = (self._create_lane(),)
 
@@ -263,7 +273,7 @@ class Deliveries(AsyncGenerator[T, None]):
         """Return the next item. The worker is the calling task, even if `wait_for` awaits the result in another."""
         if self._own_loop.is_statement:  # No other task can reach the iterator of an `async for`.
             return self._lanes[0].next_for(None)
-        return self.next_for_task(Worker.of_task(), None)
+        return self.next_for_task(Worker.of_task(sys._getframe().f_back), None)
 
     __anext__ = asend
 
@@ -285,7 +295,7 @@ class Deliveries(AsyncGenerator[T, None]):
 
     async def next_for_thread(self, worker: Worker, loop: ProgramLoop | None = None) -> T:
         """Return the next item of `loop`, or of this object itself, to a thread."""
-        lane = self._claim(worker, may_divide=self._is_divisible)
+        lane = self._claim(worker, may_divide=self._lane_per_thread)
         lane.requests += 1
         try:
             async with lane.request_turn:
@@ -298,7 +308,7 @@ class Deliveries(AsyncGenerator[T, None]):
         lane = self._lanes[0]
         if len(self._lanes) > 1:
             lane = self._choose_lane(worker)
-        elif lane.worker.runner is not worker.runner and not lane.is_free and lane.worker.is_busy:
+        elif lane.is_closed_to(worker):
             if not may_divide:
                 raise invalid("consumer", _IN_USE)
             lane = self._add_lane()
@@ -307,11 +317,13 @@ class Deliveries(AsyncGenerator[T, None]):
 
     def _choose_lane(self, worker: Worker) -> _Lane[T]:
         """Return a lane of a consumer whose workers have overlapped. None of those continues another's work."""
-        if orphans := [lane for lane in self._lanes if lane.has_item and lane.worker.has_ended]:
-            self._doubt.note(Ending.UNEXPLAINED)
+        # An item that a `for` statement took from a shared generator stays with that statement, which may have failed.
+        resumed = [lane for lane in self._lanes if lane.worker.looping_function is None and worker.resumes(lane.worker)]
+        if orphans := [lane for lane in self._lanes if lane.has_item and lane.worker.has_ended and lane not in resumed]:
+            self._endings.note(Ending.UNEXPLAINED)
             for lane in orphans:
                 lane.release()
-        own = [lane for lane in self._lanes if lane.worker.runner is worker.runner]
+        own = resumed or [lane for lane in self._lanes if lane.worker.runner is worker.runner]
         free = [lane for lane in self._lanes if lane.is_free]
         # A lane that has gone idle says nothing about the items that other lanes have released since.
         if running := [lane for lane in own + free if not lane.is_exhausted]:
@@ -338,12 +350,12 @@ class Deliveries(AsyncGenerator[T, None]):
         for lane in self._lanes:
             if lane.holder is loop:
                 if lane.has_item:
-                    self._doubt.note(loop.ending_when_dropped(dropper))
+                    self._endings.note(loop.ending_when_dropped(dropper))
                 lane.release()
 
     def __del__(self) -> None:
         if any(lane.has_item for lane in self._lanes):  # The event loop closes the generators, which releases these.
-            self._doubt.note(self._own_loop.ending_when_dropped(sys._getframe().f_back))
+            self._endings.note(self._own_loop.ending_when_dropped(sys._getframe().f_back))
 
 
 class DeliveryLoop(AsyncGenerator[T, None]):
@@ -362,7 +374,7 @@ class DeliveryLoop(AsyncGenerator[T, None]):
 
     def asend(self, value: None = None, /) -> Coroutine[Any, Any, T]:
         """Return the next item to the calling task."""
-        return self._deliveries.next_for_task(Worker.of_task(), self)
+        return self._deliveries.next_for_task(Worker.of_task(sys._getframe().f_back), self)
 
     __anext__ = asend
 

@@ -47,7 +47,7 @@ class ProgramLoop:
         """
         while caller is not None and caller.f_code.co_name == "__aiter__":  # A proxy passes the call on.
             caller = caller.f_back
-        instruction = "" if caller is None else _instruction(caller)
+        instruction = "" if caller is None else instruction_of(caller)
         self._parent = parent
         self._earlier_holders = holders
         self._earlier_exception = id(sys.exception())
@@ -84,15 +84,15 @@ class ProgramLoop:
 
     def ending_when_dropped(self, dropper: FrameType | None) -> Ending:
         """Return how the loop has ended, given the frame that is dropping its iterator."""
-        while dropper is not None and _is_generator(dropper) and _instruction(dropper) in _CLOSES_GENERATOR:
+        while dropper is not None and is_generator(dropper) and instruction_of(dropper) in _CLOSES_GENERATOR:
             dropper = dropper.f_back
         if dropper is None:
             return Ending.LEFT if self._is_direct else Ending.UNEXPLAINED
         exception = sys.exception()
         if (exception is not None and id(exception) != self._earlier_exception) or _ends_handler(dropper):
             return Ending.LEFT  # The iterator has lived on in a traceback.
-        instruction = _instruction(dropper)
-        if _is_generator(dropper) and instruction in ("POP_TOP", "POP_ITER"):
+        instruction = instruction_of(dropper)
+        if is_generator(dropper) and instruction in ("POP_TOP", "POP_ITER"):
             return Ending.STOPPED_EARLY  # A generator that breaks or returns is a wrapper that stops.
         if self._is_direct:
             return Ending.LEFT
@@ -115,7 +115,8 @@ class ProgramLoop:
         return holder not in self._earlier_holders and self._statements == holder._statements
 
 
-def _is_generator(frame: FrameType) -> bool:
+def is_generator(frame: FrameType) -> bool:
+    """Return whether a frame belongs to a generator, which may be asynchronous."""
     return bool(frame.f_code.co_flags & (CO_GENERATOR | CO_ASYNC_GENERATOR))
 
 
@@ -131,7 +132,7 @@ def _ends_handler(frame: FrameType) -> bool:
     return any(opname[operation] == "POP_EXCEPT" for operation in latest)
 
 
-def _instruction(frame: FrameType) -> str:
+def instruction_of(frame: FrameType) -> str:
     """Return the name of the instruction that a frame is executing."""
     return opname[frame.f_code.co_code[_offset(frame)]]
 

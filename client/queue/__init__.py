@@ -4,7 +4,7 @@
 - `partitions`: routing to the partitions of a queue.
 - `requests`, `batching`: single operations, and batches of sends and acks.
 - `sender`, `receiver`: `Queue.send`, and `Queue.receive` with long polling.
-- `consumer`, `in_flight`: `Queue.consume`.
+- `consumer`, `worker_pool`, `in_flight`: `Queue.consume`.
 - `peek`: `Queue.peek`.
 
 A message that moves to another shard, such as a dead letter, is first written to its own shard's *outbox* and is
@@ -33,7 +33,7 @@ from tenfold.client.queue.arguments import (
     resolve_delay_ms,
 )
 from tenfold.client.queue.batching import plan_ack_rounds
-from tenfold.client.queue.consumer import Consumer, Handler
+from tenfold.client.queue.consumer import Consumer
 from tenfold.client.queue.in_flight import InFlightMessages
 from tenfold.client.queue.operations import (
     Message,
@@ -51,6 +51,7 @@ from tenfold.client.queue.requests import QueueRequests
 from tenfold.client.queue.sender import OutgoingMessage, Sender
 from tenfold.client.queue.state import State, add_partition_state
 from tenfold.client.queue.steps import create_if_absent, read_states, store_settings
+from tenfold.client.queue.worker_pool import Handler
 from tenfold.client.txn import Transactions
 from tenfold.client.txn.requests import SHARD_OF_KEY
 from tenfold.client.txn.service import StoreClient

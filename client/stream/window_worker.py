@@ -93,7 +93,10 @@ class WindowWorker(Member, ABC, Generic[WindowType]):
 
     def __aiter__(self) -> AsyncGenerator[WindowType, None]:
         process = partial(self._process, yield_windows=True)
-        return Deliveries(self._context, process, self._doubt, sys._getframe().f_back, self._deadline_s)
+        caller = sys._getframe().f_back
+        return Deliveries(
+            self._context, process, endings=self._loop_endings, caller=caller, deadline_s=self._deadline_s
+        )
 
     def __await__(self) -> Generator[Any, None, None]:
         return self.run().__await__()
