@@ -51,6 +51,8 @@ ABORT_AFTER_S = 1.0
 """How long a client waits for an undecided transaction that blocks it."""
 POLL_INTERVAL_S = 0.005
 """The mean time between two checks of a blocking transaction."""
+RECOVERY_WAIT_S = 2.5
+"""By then, a shard's leader has resolved an abandoned intent (see node/engines/two_phase_commit/recovery.py)."""
 ID_TIME_BYTES = 4
 ID_RANDOM_BYTES = 12
 RETRYABLE_CODES = (Code.TRANSACTION_CONFLICT, Code.TRANSACTION_ABORTED)
@@ -213,17 +215,17 @@ class Coordinator:
             await self._resolve_intents(plan, txn_id, committed)
         if committed:
             return plan.merge_results(successes)
-        if (earlier_results := await self._earlier_results(plan, outcomes, primary_result)) is not None:
-            await self._apply_earlier_intents(plan)
-            return earlier_results
+        if (earlier := await self._earlier_result(plan, outcomes, primary_result)) is not None:
+            await self._apply_earlier_intents(plan, earlier)
+            return plan.merge_results({} if plan.is_primary_fixed else {plan.primary: earlier})
         _raise_unless_retryable(plan, outcomes)
         await self._wait_for_blockers(outcomes, plan.deadline)
         return None
 
-    async def _earlier_results(
+    async def _earlier_result(
         self, plan: Plan, outcomes: Outcomes, stored_result: TxnResult | None
-    ) -> list[bytes] | None:
-        """Return the primary's results of an earlier transaction with the plan's token, or None if none is known.
+    ) -> TxnResult | None:
+        """Return the primary's result of an earlier transaction with the plan's token, or None if none is known.
 
         `outcomes` are those of an attempt that did not commit, and `stored_result` is the earlier result if the primary
         has returned it there. Raises InvalidArgument if the earlier transaction had another fingerprint.
@@ -236,22 +238,34 @@ class Coordinator:
         stored_fingerprint = stored_result.said
         if stored_fingerprint not in (b"", plan.fingerprint):  # Earlier releases stored none.
             raise invalid("token", "already used for a different transaction; use a new token")
-        return plan.merge_results({} if plan.is_primary_fixed else {plan.primary: stored_result})
+        return stored_result
 
-    async def _apply_earlier_intents(self, plan: Plan) -> None:
-        """Apply what an earlier transaction with the plan's token has left in the shards of messages with a group.
+    async def _apply_earlier_intents(self, plan: Plan, earlier: TxnResult) -> None:
+        """Apply what an earlier transaction with the plan's token has left prepared, if a message has a group.
 
-        Its other intents hold locks, so this attempt has already waited for them. Its ID is unknown, so every committed
-        intent of the same primary is applied. Raises DEADLINE_EXCEEDED if a shard fails.
+        Other intents hold locks, so this attempt has already waited for them. The earlier transaction's shards count,
+        because a queue may have been routed differently then. Raises DEADLINE_EXCEEDED if a shard fails.
         """
+        if not any(map(_has_group, plan.ops)):
+            return
+        try:
+            if earlier.HasField("origin"):
+                step = Txn(step=FINISH, id=earlier.origin.id, committed=True)
+                for future in [self.send(shard, step, plan.deadline) for shard in earlier.origin.shards]:
+                    expect_result(await future)
+            else:
+                await self._apply_unnamed_intents(plan)
+        except TenfoldError as error:
+            raise _not_visible_error(error) from None
+
+    async def _apply_unnamed_intents(self, plan: Plan) -> None:
+        """Apply every committed intent of the plan's primary, since releases up to 0.11.0 store no ID with a token."""
         try:
             for shard in plan.participants:
                 if any(map(_has_group, plan.ops_of(shard))):
                     await self._apply_committed_intents(shard, plan.primary, plan.deadline)
         except PermissionDenied:  # Only an administrator may list intents, so the shard's leader has to apply them.
-            return
-        except TenfoldError as error:
-            raise _not_visible_error(error) from None
+            await asyncio.sleep(min(RECOVERY_WAIT_S, plan.deadline - self._context.clock.monotonic()))
 
     async def _apply_committed_intents(self, shard: int, primary: int, deadline: float) -> None:
         unfinished = parse_answer(await self._send_query(shard, TxnQuery(kind=TxnQuery.LEFT), deadline))

@@ -346,6 +346,7 @@ class TxnResult(_message.Message):
     WAIT_MS_FIELD_NUMBER: _builtins.int
     SAID_FIELD_NUMBER: _builtins.int
     WIPED_IN_COMMIT_FIELD_NUMBER: _builtins.int
+    ORIGIN_FIELD_NUMBER: _builtins.int
     code: _builtins.int
     message: _builtins.str
     failed: _builtins.int
@@ -366,6 +367,10 @@ class TxnResult(_message.Message):
     def results(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """one per operation"""
 
+    @_builtins.property
+    def origin(self) -> Global___Txn:
+        """stored with a token: the `id` and `shards` that committed it; 0.11.0 stores none"""
+
     def __init__(
         self,
         *,
@@ -378,10 +383,11 @@ class TxnResult(_message.Message):
         wait_ms: _builtins.int = ...,
         said: _builtins.bytes = ...,
         wiped_in_commit: _builtins.int = ...,
+        origin: Global___Txn | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["blocker", b"blocker"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["blocker", b"blocker", "origin", b"origin"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocker", b"blocker", "code", b"code", "committed", b"committed", "failed", b"failed", "message", b"message", "results", b"results", "said", b"said", "wait_ms", b"wait_ms", "wiped_in_commit", b"wiped_in_commit"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocker", b"blocker", "code", b"code", "committed", b"committed", "failed", b"failed", "message", b"message", "origin", b"origin", "results", b"results", "said", b"said", "wait_ms", b"wait_ms", "wiped_in_commit", b"wiped_in_commit"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -5,7 +5,13 @@ from unittest.mock import AsyncMock
 import pytest
 
 from tenfold.client.queue import build_queue_op
+from tenfold.cluster.access.credential import Credential
+from tenfold.cluster.access.grants import parse_grant
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.node.access.native import NativeGuard
+from tenfold.node.engines.two_phase_commit import recovery
+from tenfold.node.engines.two_phase_commit.participant import Participant
+from tenfold.node.services.node_service import NodeService
 from tenfold.proto.gen.queue_pb2 import QueueOp
 from tests.node.cluster_world import ClusterWorld
 from tests.node.engines.two_phase_commit.delivery_world import DeliveryWorld, name_in
@@ -152,14 +158,43 @@ async def test_a_commit_fails_if_its_message_has_not_reached_its_queue(monkeypat
         assert not raised.value.definite
 
 
-async def test_a_repetition_with_a_token_applies_the_message_of_the_first_attempt(monkeypatch):
+def restrict_to(monkeypatch, *grants):
+    """Pass all calls through the nodes' guards, as those of a credential with these grants."""
+    credential = Credential("app", "secret", map(parse_grant, grants), b"session key")
+    serve = NodeService.call
+
+    async def call(service, request, context):
+        return await NativeGuard().call(credential, request, lambda allowed: serve(service, allowed, context))
+
+    monkeypatch.setattr(NodeService, "call", call)
+
+
+def store_tokens_as_0_11_0(monkeypatch):
+    record = Participant._record_token
+
+    def record_without_origin(participant, txn, result, now_ms):
+        record(participant, txn, result, now_ms)
+        participant.sql("UPDATE decision SET result=? WHERE id=?", (result.SerializeToString(), txn.token))
+
+    monkeypatch.setattr(Participant, "_record_token", record_without_origin)
+
+
+@pytest.mark.parametrize("is_old_token", [False, True])
+@pytest.mark.parametrize("grants", [["admin:all"], ["write:kv", "admin:queue"]])
+async def test_a_repetition_with_a_token_applies_the_message_of_the_first_attempt(monkeypatch, grants, is_old_token):
+    restrict_to(monkeypatch, *grants)
     async with ClusterWorld(nodes=1, shards=SHARDS) as world, world.client() as client:
         queue, key = name_in(1, "queue"), name_in(SHARDS, "key")
         await client.queue.create(queue, fifo=True)
+        if is_old_token:
+            store_tokens_as_0_11_0(monkeypatch)
+            world.nodes["n1"].ports.spawn(recovery.sweep(world.nodes["n1"], AsyncMock(return_value=client)), "sweep")
         with monkeypatch.context() as patch:
             patch.setattr(client.txn, "_resolve_intents", AsyncMock(side_effect=TenfoldError(Code.UNKNOWN_OUTCOME)))
             with pytest.raises(TenfoldError):
                 await send_with_key(client, queue, key, token="once")
+        started_s = world.loop.time()
         await send_with_key(client, queue, key, token="once")
+        assert is_old_token or world.loop.time() - started_s < 0.1
         await client.queue.send(queue, "second", group="g")
         assert [message.body for message in await client.queue.receive(queue, count=9)] == [b"first", b"second"]
