@@ -20,7 +20,7 @@ ADVICE = "start stopped nodes with `tenfold up`, or remove faults with `tenfold 
 ATTEMPT_S = 2.5
 """A leader replies within a second even if the reset is unfinished, so one that takes this long is probably paused."""
 RESET_OVERDUE_S = 2.0
-"""After this long, the nodes refuse the writes that an unfinished reset would delete."""
+"""After this long, even the nodes of releases up to 0.11.0 refuse the writes that an unfinished reset would delete."""
 
 
 async def reset_cluster(admin: AdminClient, timeout_s: float, snapshot: str = "") -> str:
@@ -64,8 +64,9 @@ def find_reset_obstacle(replies: Iterable[StatusReply | None]) -> str:
 class _Reset:
     """The calls of one reset.
 
-    Resets are numbered in the field `reset`. A request with 0 begins nothing and only fetches the next number. The
-    following ones begin the reset with that number or wait for it, so they are safe to retry.
+    Resets are numbered in the field `reset`. A request with 0 only prepares one, and fetches its number. The
+    following ones begin the reset with that number or wait for it, so they are safe to retry. A reply with 0 means that
+    it must be prepared again.
     """
 
     def __init__(self, admin: AdminClient, snapshot: str) -> None:
@@ -74,7 +75,7 @@ class _Reset:
         self._snapshot = snapshot
         self._now = asyncio.get_running_loop().time
         self._overdue_at = math.inf  # It is known once a leader has confirmed that the reset has begun.
-        self._is_overdue = False
+        self._refuses_writes = False
 
     async def run_until_safe(self, timeout_s: float) -> None:
         """Run the reset, and wait for the refusal of writes before raising an error or a cancellation."""
@@ -99,7 +100,7 @@ class _Reset:
                 await self._run_until(self._overdue_at)
             except TenfoldError:
                 await asyncio.sleep(self._overdue_at - self._now())
-                self._is_overdue = True
+                self._refuses_writes = True
 
     async def _run_until(self, deadline: float) -> None:
         while not self.reply.finished:
@@ -108,7 +109,9 @@ class _Reset:
     async def _call(self, timeout_s: float) -> None:
         request = ResetRequest(reset=self.reply.reset, snapshot=self._snapshot)
         self.reply = await self._admin.call("Run", request, timeout_s, service="Reset", attempt_timeout_s=ATTEMPT_S)
-        if request.reset:
+        if not request.reset:
+            self._refuses_writes = self.reply.refuses_writes
+        elif self.reply.reset:
             self._overdue_at = min(self._overdue_at, self._now() + RESET_OVERDUE_S)
 
     def describe(self) -> str:
@@ -122,7 +125,7 @@ class _Reset:
         state = "the reset may have begun" if self._overdue_at == math.inf else "the reset is pending"
         if reply.obstacle:
             state = f"{reply.obstacle}; {state}"
-        writes = "refuses writes until then" if self._is_overdue else "may delete what you write until then"
+        writes = "refuses writes until then" if self._refuses_writes else "may delete what you write until then"
         return (
             f"{state} and cannot be cancelled: the cluster finishes it as soon as it can, and {writes}; {ADVICE}, and "
             "see `tenfold status`"

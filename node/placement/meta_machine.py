@@ -72,6 +72,8 @@ class MetaMachine:
             "set_rebalancing": _set_rebalancing,
             "set_replication_factor": _set_replication_factor,
             "set_leader_zone": _set_leader_zone,
+            "raise_barrier": _raise_barrier,
+            "cancel_barrier": _cancel_barrier,
             "begin_reset": _begin_reset,
             "finish_reset": _finish_reset,
             "set_secrets": _set_secrets,
@@ -233,6 +235,20 @@ def _keep_member(draft: ShardMap, node: str) -> bool:
     return True
 
 
+def _raise_barrier(draft: ShardMap, _: bool) -> bool:
+    """Record that a reset is being prepared, so that the nodes refuse writes."""
+    draft.barriers_raised += 1
+    return True
+
+
+def _cancel_barrier(draft: ShardMap, number: int) -> bool:
+    """End the barriers up to this number, unless they have ended or were never raised."""
+    if not draft.barriers_ended < number <= draft.barriers_raised:
+        return False
+    draft.barriers_ended = number
+    return True
+
+
 def _begin_reset(draft: ShardMap, reset: int) -> bool:
     """Record that the reset with this number has begun, unless it or a later one already has.
 
@@ -241,6 +257,7 @@ def _begin_reset(draft: ShardMap, reset: int) -> bool:
     if reset <= draft.resets_begun:
         return False
     draft.resets_begun = reset
+    draft.barriers_ended = draft.barriers_raised  # From now on, the unfinished reset keeps writes out.
     return True
 
 

@@ -187,6 +187,8 @@ class ShardMap(_message.Message):
     LEADER_ZONE_FIELD_NUMBER: _builtins.int
     ELECTION_TIMEOUT_MS_FIELD_NUMBER: _builtins.int
     ROUND_TRIPS_FIELD_NUMBER: _builtins.int
+    BARRIERS_RAISED_FIELD_NUMBER: _builtins.int
+    BARRIERS_ENDED_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     """16 bytes"""
     epoch: _builtins.int
@@ -205,6 +207,9 @@ class ShardMap(_message.Message):
     """
     election_timeout_ms: _builtins.int
     """0 for the default"""
+    barriers_raised: _builtins.int
+    """a reset is being prepared while this is above `barriers_ended`"""
+    barriers_ended: _builtins.int
     @_builtins.property
     def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___Member]: ...
     @_builtins.property
@@ -238,10 +243,12 @@ class ShardMap(_message.Message):
         leader_zone: _builtins.str = ...,
         election_timeout_ms: _builtins.int = ...,
         round_trips: _abc.Iterable[Global___ZoneRoundTrip] | None = ...,
+        barriers_raised: _builtins.int = ...,
+        barriers_ended: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["secrets", b"secrets"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "defaults", b"defaults", "election_timeout_ms", b"election_timeout_ms", "epoch", b"epoch", "leader_zone", b"leader_zone", "members", b"members", "rebalancing", b"rebalancing", "removed", b"removed", "replication_factor", b"replication_factor", "resets_begun", b"resets_begun", "resets_finished", b"resets_finished", "round_trips", b"round_trips", "secrets", b"secrets", "shards", b"shards"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["barriers_ended", b"barriers_ended", "barriers_raised", b"barriers_raised", "cluster_id", b"cluster_id", "defaults", b"defaults", "election_timeout_ms", b"election_timeout_ms", "epoch", b"epoch", "leader_zone", b"leader_zone", "members", b"members", "rebalancing", b"rebalancing", "removed", b"removed", "replication_factor", b"replication_factor", "resets_begun", b"resets_begun", "resets_finished", b"resets_finished", "round_trips", b"round_trips", "secrets", b"secrets", "shards", b"shards"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -484,6 +491,8 @@ class MetaCommand(_message.Message):
     SET_SECRETS_FIELD_NUMBER: _builtins.int
     SET_REPLICATION_FACTOR_FIELD_NUMBER: _builtins.int
     SET_LEADER_ZONE_FIELD_NUMBER: _builtins.int
+    RAISE_BARRIER_FIELD_NUMBER: _builtins.int
+    CANCEL_BARRIER_FIELD_NUMBER: _builtins.int
     remove_member: _builtins.str
     """the member must hold no replicas"""
     keep_member: _builtins.str
@@ -495,6 +504,10 @@ class MetaCommand(_message.Message):
     """the driver then adds or removes replicas"""
     set_leader_zone: _builtins.str
     """empty spreads the leaders over all zones"""
+    raise_barrier: _builtins.bool
+    """prepares a reset under the next number of a barrier"""
+    cancel_barrier: _builtins.int
+    """ends the barriers up to this number without a reset"""
     @_builtins.property
     def bootstrap(self) -> Global___ShardMap:
         """the first map; rejected if a map exists"""
@@ -537,12 +550,14 @@ class MetaCommand(_message.Message):
         set_secrets: Global___SealedSecrets | None = ...,
         set_replication_factor: _builtins.int = ...,
         set_leader_zone: _builtins.str = ...,
+        raise_barrier: _builtins.bool = ...,
+        cancel_barrier: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["add_replica", b"add_replica", "begin_reset", b"begin_reset", "bootstrap", b"bootstrap", "command", b"command", "finish_reset", b"finish_reset", "join", b"join", "keep_member", b"keep_member", "remove_member", b"remove_member", "retire_replica", b"retire_replica", "set_leader_zone", b"set_leader_zone", "set_member", b"set_member", "set_rebalancing", b"set_rebalancing", "set_replication_factor", b"set_replication_factor", "set_secrets", b"set_secrets", "set_state", b"set_state", "settle", b"settle"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["add_replica", b"add_replica", "begin_reset", b"begin_reset", "bootstrap", b"bootstrap", "cancel_barrier", b"cancel_barrier", "command", b"command", "finish_reset", b"finish_reset", "join", b"join", "keep_member", b"keep_member", "raise_barrier", b"raise_barrier", "remove_member", b"remove_member", "retire_replica", b"retire_replica", "set_leader_zone", b"set_leader_zone", "set_member", b"set_member", "set_rebalancing", b"set_rebalancing", "set_replication_factor", b"set_replication_factor", "set_secrets", b"set_secrets", "set_state", b"set_state", "settle", b"settle"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["add_replica", b"add_replica", "begin_reset", b"begin_reset", "bootstrap", b"bootstrap", "command", b"command", "finish_reset", b"finish_reset", "join", b"join", "keep_member", b"keep_member", "remove_member", b"remove_member", "retire_replica", b"retire_replica", "set_leader_zone", b"set_leader_zone", "set_member", b"set_member", "set_rebalancing", b"set_rebalancing", "set_replication_factor", b"set_replication_factor", "set_secrets", b"set_secrets", "set_state", b"set_state", "settle", b"settle"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["add_replica", b"add_replica", "begin_reset", b"begin_reset", "bootstrap", b"bootstrap", "cancel_barrier", b"cancel_barrier", "command", b"command", "finish_reset", b"finish_reset", "join", b"join", "keep_member", b"keep_member", "raise_barrier", b"raise_barrier", "remove_member", b"remove_member", "retire_replica", b"retire_replica", "set_leader_zone", b"set_leader_zone", "set_member", b"set_member", "set_rebalancing", b"set_rebalancing", "set_replication_factor", b"set_replication_factor", "set_secrets", b"set_secrets", "set_state", b"set_state", "settle", b"settle"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_command: _TypeAlias = _typing.Literal["bootstrap", "set_member", "join", "set_state", "remove_member", "add_replica", "retire_replica", "settle", "set_rebalancing", "keep_member", "begin_reset", "finish_reset", "set_secrets", "set_replication_factor", "set_leader_zone"]  # noqa: Y015
+    _WhichOneofReturnType_command: _TypeAlias = _typing.Literal["bootstrap", "set_member", "join", "set_state", "remove_member", "add_replica", "retire_replica", "settle", "set_rebalancing", "keep_member", "begin_reset", "finish_reset", "set_secrets", "set_replication_factor", "set_leader_zone", "raise_barrier", "cancel_barrier"]  # noqa: Y015
     _WhichOneofArgType_command: _TypeAlias = _typing.Literal["command", b"command"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_command) -> _WhichOneofReturnType_command | None: ...
 

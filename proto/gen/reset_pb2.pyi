@@ -7,6 +7,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from tenfold.proto.gen import meta_pb2 as _meta_pb2
 from tenfold.proto.gen import txn_pb2 as _txn_pb2
 import builtins as _builtins
 import sys
@@ -29,6 +30,7 @@ class ShardWipe(_message.Message):
     KEPT_PREFIXES_FIELD_NUMBER: _builtins.int
     MARK_FIELD_NUMBER: _builtins.int
     RESTORED_FIELD_NUMBER: _builtins.int
+    BARRIER_FIELD_NUMBER: _builtins.int
     batch_bytes: _builtins.int
     """how much each state machine may delete"""
     @_builtins.property
@@ -43,6 +45,10 @@ class ShardWipe(_message.Message):
     def restored(self) -> Global___RestoredRows:
         """if set, the entry writes these rows of a snapshot and deletes nothing"""
 
+    @_builtins.property
+    def barrier(self) -> Global___BarrierMark:
+        """if set, the entry stores this and deletes nothing"""
+
     def __init__(
         self,
         *,
@@ -50,14 +56,39 @@ class ShardWipe(_message.Message):
         kept_prefixes: _abc.Iterable[_builtins.bytes] | None = ...,
         mark: Global___WipeMark | None = ...,
         restored: Global___RestoredRows | None = ...,
+        barrier: Global___BarrierMark | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["mark", b"mark", "restored", b"restored"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["barrier", b"barrier", "mark", b"mark", "restored", b"restored"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch_bytes", b"batch_bytes", "kept_prefixes", b"kept_prefixes", "mark", b"mark", "restored", b"restored"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["barrier", b"barrier", "batch_bytes", b"batch_bytes", "kept_prefixes", b"kept_prefixes", "mark", b"mark", "restored", b"restored"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ShardWipe: _TypeAlias = ShardWipe  # noqa: Y015
+
+@_typing.final
+class BarrierMark(_message.Message):
+    """Tells every later leader of a shard to refuse writes, until its shard map shows the end of this barrier."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    NUMBER_FIELD_NUMBER: _builtins.int
+    cluster_id: _builtins.bytes
+    number: _builtins.int
+    def __init__(
+        self,
+        *,
+        cluster_id: _builtins.bytes = ...,
+        number: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "number", b"number"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BarrierMark: _TypeAlias = BarrierMark  # noqa: Y015
 
 @_typing.final
 class RestoredRows(_message.Message):
@@ -142,7 +173,7 @@ class ResetRequest(_message.Message):
     RESET_FIELD_NUMBER: _builtins.int
     SNAPSHOT_FIELD_NUMBER: _builtins.int
     reset: _builtins.int
-    """the reset to begin or to wait for; 0 only asks for the number of the next"""
+    """the reset to begin or to wait for; 0 prepares the next, and asks for its number"""
     snapshot: _builtins.str
     """the id of a snapshot whose data the reset is to leave behind"""
     def __init__(
@@ -167,12 +198,15 @@ class ResetReply(_message.Message):
     FINISHED_FIELD_NUMBER: _builtins.int
     OBSTACLE_FIELD_NUMBER: _builtins.int
     REFUSAL_FIELD_NUMBER: _builtins.int
+    REFUSES_WRITES_FIELD_NUMBER: _builtins.int
     reset: _builtins.int
     finished: _builtins.bool
     obstacle: _builtins.str
     """what an unfinished reset is waiting for, or with `reset` 0 why none can begin"""
     refusal: _builtins.str
     """why the snapshot was not restored"""
+    refuses_writes: _builtins.bool
+    """with the number of a prepared reset: no later write will be deleted"""
     def __init__(
         self,
         *,
@@ -180,10 +214,11 @@ class ResetReply(_message.Message):
         finished: _builtins.bool = ...,
         obstacle: _builtins.str = ...,
         refusal: _builtins.str = ...,
+        refuses_writes: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["finished", b"finished", "obstacle", b"obstacle", "refusal", b"refusal", "reset", b"reset"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["finished", b"finished", "obstacle", b"obstacle", "refusal", b"refusal", "refuses_writes", b"refuses_writes", "reset", b"reset"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -320,7 +355,7 @@ class WipeShardsRequest(_message.Message):
     IN_FLIGHT_FIELD_NUMBER: _builtins.int
     IS_OVERDUE_FIELD_NUMBER: _builtins.int
     is_overdue: _builtins.bool
-    """for a node that has just returned, and would not refuse writes yet"""
+    """always set; it makes releases up to 0.11.0 refuse writes at once"""
     @_builtins.property
     def mark(self) -> Global___WipeMark: ...
     @_builtins.property
@@ -367,6 +402,54 @@ class WipeShardsReply(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___WipeShardsReply: _TypeAlias = WipeShardsReply  # noqa: Y015
+
+@_typing.final
+class UpdateBarrierRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MAP_FIELD_NUMBER: _builtins.int
+    MARKS_SHARDS_FIELD_NUMBER: _builtins.int
+    marks_shards: _builtins.bool
+    """also store the map's newest barrier in the shards that the node leads"""
+    @_builtins.property
+    def map(self) -> _meta_pb2.ShardMap:
+        """the metadata leader's"""
+
+    def __init__(
+        self,
+        *,
+        map: _meta_pb2.ShardMap | None = ...,
+        marks_shards: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["map", b"map"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["map", b"map", "marks_shards", b"marks_shards"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UpdateBarrierRequest: _TypeAlias = UpdateBarrierRequest  # noqa: Y015
+
+@_typing.final
+class UpdateBarrierReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SHARDS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def shards(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """those that have stored the barrier"""
+
+    def __init__(
+        self,
+        *,
+        shards: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["shards", b"shards"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UpdateBarrierReply: _TypeAlias = UpdateBarrierReply  # noqa: Y015
 
 @_typing.final
 class ClearNodeRequest(_message.Message):

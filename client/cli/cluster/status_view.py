@@ -306,7 +306,9 @@ def _describe_degraded(reason: str, count: int) -> str:
 
 def pending_reset_document(shard_map: meta_pb2.ShardMap | None, statuses: Sequence[NodeStatus]) -> JsonObject | None:
     """Return the unfinished reset, or None. Its `waiting_for` is null unless the metadata shard's leader reports it."""
-    if shard_map is None or shard_map.resets_begun <= shard_map.resets_finished:
+    if shard_map is None:
+        return None
+    if shard_map.resets_begun <= shard_map.resets_finished and shard_map.barriers_raised <= shard_map.barriers_ended:
         return None
     return {"waiting_for": find_reset_obstacle(status.reply for status in statuses) or None}
 
@@ -318,7 +320,7 @@ def pending_reset_text(pending_reset: JsonObject | None) -> list[str]:
     obstacle = f": {pending_reset['waiting_for']}" if pending_reset["waiting_for"] else ""
     return [
         f"a reset is pending{obstacle}",
-        "  it deletes all data as soon as it can, and writes are refused until then; `tenfold up` waits for it",
+        "  once begun, it deletes all data as soon as it can; writes are refused until it ends; `tenfold up` waits",
     ]
 
 

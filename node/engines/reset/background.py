@@ -22,7 +22,8 @@ from tenfold.node.engines.background import BackgroundTasks, log_and_skip_errors
 from tenfold.node.engines.host import EngineHost
 from tenfold.node.engines.reset.driver import ResetDriver
 from tenfold.node.engines.reset.hook import NotRestorable, ResetHook, WipeBlocked
-from tenfold.node.engines.reset.shards import ShardWiper
+from tenfold.node.engines.reset.preparation import Preparation
+from tenfold.node.engines.reset.shards import ShardWiper, commit_as_leader
 from tenfold.node.engines.reset.snapshots import Snapshots
 from tenfold.node.engines.reset.write_barrier import WriteBarrier
 from tenfold.node.replication.replica import Replica
@@ -71,25 +72,27 @@ class ResetService:
 
     _host: EngineHost
     _driver: ResetDriver
+    _preparation: Preparation
     _snapshots: Snapshots
 
     def __init__(self) -> None:
         self._serving = asyncio.Event()  # The RPC server starts before the background tasks.
         self._wiper = ShardWiper()
-        self.barrier = WriteBarrier(self._wiper.is_wiping)
+        self.barrier = WriteBarrier()
         self._caches_dropped_for = 0
         """The number of the last reset for which this node has dropped its caches."""
 
     async def serve(self, host: EngineHost) -> None:
         """Carry out resets as the metadata leader, and catch up with those that this node has missed, forever."""
         self._host = host
-        self._driver = ResetDriver(host, self, self.barrier)
+        self._driver = ResetDriver(host, self)
+        self._preparation = Preparation(host.node, self._driver)
         self._snapshots = Snapshots(host)
         self._caches_dropped_for = host.node.map.current.resets_finished
         host.node.reports.status["reset"] = lambda: StatusReply(reset_obstacle=self._describe_unfinished_reset())
         self.barrier.start(host.node)
         self._serving.set()
-        await asyncio.gather(self._driver.run(), self._catch_up_forever(), self.barrier.run())
+        await asyncio.gather(self._driver.run(), self._preparation.run(), self._catch_up_forever(), self.barrier.run())
 
     def _describe_unfinished_reset(self) -> str:
         """Return what a reset is waiting for, or "" if there is certainly none or this is not the metadata leader."""
@@ -98,8 +101,12 @@ class ResetService:
             return ""
         if not meta.term:  # An entry that it has yet to apply may begin a reset.
             return "the metadata shard's new leader is catching up"
-        is_unfinished = meta.map is not None and meta.map.resets_begun > meta.map.resets_finished
-        return (self._driver.obstacle or "it has just begun") if is_unfinished else ""
+        if meta.map is None:
+            return ""
+        if meta.map.resets_begun > meta.map.resets_finished:
+            return self._driver.obstacle or "it has just begun"
+        is_prepared = meta.map.barriers_raised > meta.map.barriers_ended
+        return "it has not begun, and is cancelled unless its caller confirms it" if is_prepared else ""
 
     async def _catch_up_forever(self) -> None:
         """Drop the caches whenever the map shows a reset that finished without this node."""
@@ -123,8 +130,9 @@ class ResetService:
         """Begin the reset with the number `request.reset` unless it has begun, and wait up to `RUN_WAIT_S` for its end.
 
         The reply says whether the reset has `finished`, and its `obstacle` says what the reset is waiting for. If
-        `request.reset` is 0, nothing begins, and the reply only has the number that the next reset must use. That
-        is 0 too while a shard is unavailable, because the reset would stall with a part of the data deleted.
+        `request.reset` is 0, the next reset is only prepared, and the reply has its number. That is 0 too while a
+        shard is unavailable, because the reset would stall with a part of the data deleted. It is also 0 if the
+        preparation has been cancelled, and the caller then starts again.
 
         Raises NOT_LEADER, or UNKNOWN_CAPABILITY while a node may run a release that cannot apply a reset.
         """
@@ -135,13 +143,19 @@ class ResetService:
             if obstacle := self._driver.find_obstacle_to_beginning():
                 await asyncio.sleep(UNAVAILABLE_PAUSE_S)
                 return reset_pb2.ResetReply(obstacle=obstacle)
-            # A deposed leader would choose a number that is already finished, so confirm the leadership with a commit.
-            await meta.propose(MetaCommand(begin_reset=0))  # This command changes nothing.
-            return reset_pb2.ResetReply(reset=meta.leader_map().resets_begun + 1)
+            if obstacle := await self._preparation.prepare():
+                return reset_pb2.ResetReply(obstacle=obstacle)
+            number = meta.leader_map().resets_begun + 1
+            return reset_pb2.ResetReply(reset=number, refuses_writes=self._preparation.is_supported)
+        if meta.leader_map().resets_begun < request.reset and not self._preparation.may_begin:
+            await self._preparation.confirm_leadership()  # It also commits a beginning that is on its way.
         if meta.leader_map().resets_begun < request.reset:
+            if not self._preparation.may_begin:
+                return reset_pb2.ResetReply()
             try:
                 self._snapshots.schedule(request.snapshot, request.reset)
             except NotRestorable as reason:
+                await self._preparation.cancel()
                 return reset_pb2.ResetReply(finished=True, refusal=str(reason))
             await meta.propose(MetaCommand(begin_reset=request.reset))
             log.info("reset begun", reset=request.reset)
@@ -151,6 +165,8 @@ class ResetService:
                     await meta.changed()
         finished = meta.leader_map().resets_finished >= request.reset
         reply = reset_pb2.ResetReply(reset=request.reset, finished=finished, obstacle=self._driver.obstacle)
+        if finished:
+            await self._driver.announce_map()
         if finished and request.snapshot:
             reply.refusal = self._snapshots.failure_of(request.reset)
         return reply
@@ -203,6 +219,29 @@ class ResetService:
 
     # -- on every node -------------------------------------------------------------------------------------------------
 
+    async def update_barrier(
+        self, request: reset_pb2.UpdateBarrierRequest, context: object
+    ) -> reset_pb2.UpdateBarrierReply:
+        """Adopt the metadata leader's map, and on request store its barrier in the data shards that this node leads."""
+        await self._serving.wait()
+        node = self._host.node
+        if request.map.cluster_id != node.map.current.cluster_id:
+            raise TenfoldError(Code.WRONG_CLUSTER)
+        reply = reset_pb2.UpdateBarrierReply()
+        mark = reset_pb2.BarrierMark(cluster_id=request.map.cluster_id, number=request.map.barriers_raised)
+
+        async def store_mark(replica: Replica) -> None:
+            with suppress(TenfoldError):  # The driver calls again.
+                await commit_as_leader(replica, replica.core.term, RESET_SERVICE, reset_pb2.ShardWipe(barrier=mark))
+                reply.shards.append(replica.shard)
+
+        await node.map.update(request.map)
+        self.barrier.update()
+        if request.marks_shards:
+            replicas = (replica for replica in node.shards.led_replicas() if replica.shard != META_SHARD)
+            await asyncio.gather(node.map.persist(), *map(store_mark, replicas))
+        return reply
+
     async def wipe_shards(self, request: reset_pb2.WipeShardsRequest, context: object) -> reset_pb2.WipeShardsReply:
         """Run a pass in the data shards that this node leads, and return those that have completed it.
 
@@ -220,8 +259,7 @@ class ResetService:
                 reply.shards.append(replica.shard)
 
         is_current = await self._is_current(request.mark)
-        if request.is_overdue:
-            self.barrier.note_overdue(request.mark.reset)
+        self.barrier.note_begun(request.mark.reset)
         if is_current and not self._starting_protocols():
             replicas = self._host.node.shards.led_replicas()
             await asyncio.gather(*(wipe(replica) for replica in replicas if replica.shard != META_SHARD))

@@ -27,21 +27,33 @@ from tenfold.cluster.ports import Channel, ChannelBroken
 from tenfold.cluster.raft.quorum import majority
 from tenfold.cluster.ring.shard_map import LEARNER
 from tenfold.node.engines.host import EngineHost
-from tenfold.node.engines.reset.write_barrier import WriteBarrier
-from tenfold.proto.gen.meta_pb2 import MetaCommand
-from tenfold.proto.gen.reset_pb2 import ClearNodeReply, ClearNodeRequest, WipeMark, WipeShardsReply, WipeShardsRequest
+from tenfold.proto.gen.meta_pb2 import MetaCommand, ShardMap
+from tenfold.proto.gen.reset_pb2 import (
+    ClearNodeReply,
+    ClearNodeRequest,
+    UpdateBarrierReply,
+    UpdateBarrierRequest,
+    WipeMark,
+    WipeShardsReply,
+    WipeShardsRequest,
+)
 from tenfold.proto.gen.txn_pb2 import InFlight
 
 CALL_TIMEOUT_S = 60.0
+MARK_TIMEOUT_S = 2.0
+"""How long the shards may take to store a barrier. The caller of a reset waits only a little longer for a reply."""
+ANNOUNCE_TIMEOUT_S = 0.5
 RETRY_PAUSE_S = 0.05
 LIVENESS_POLL_S = 0.1
 """How often the driver checks that the nodes for which it waits still respond."""
 
-StepRequest = WipeShardsRequest | ClearNodeRequest
+StepRequest = UpdateBarrierRequest | WipeShardsRequest | ClearNodeRequest
 
 
 class LocalSteps(Protocol):
     """The handlers of this node, which the driver calls without the network."""
+
+    async def update_barrier(self, request: UpdateBarrierRequest, context: object) -> UpdateBarrierReply: ...
 
     async def wipe_shards(self, request: WipeShardsRequest, context: object) -> WipeShardsReply: ...
 
@@ -53,12 +65,11 @@ class LocalSteps(Protocol):
 class ResetDriver:
     """Finishes the reset that the shard map says has begun, while this node leads the metadata shard."""
 
-    def __init__(self, host: EngineHost, local: LocalSteps, barrier: WriteBarrier) -> None:
+    def __init__(self, host: EngineHost, local: LocalSteps) -> None:
         self.obstacle = ""
         """What the reset in progress is waiting for."""
         self._host = host
         self._local = local
-        self._barrier = barrier
         self._channels: dict[tuple[str, str], Channel] = {}  # by node and address
 
     async def run(self) -> None:
@@ -92,15 +103,38 @@ class ResetDriver:
                 unavailable.append(str(shard.id))
         return f"these shards have no reachable majority: {', '.join(unavailable)}" if unavailable else ""
 
+    async def mark_shards(self, shard_map: ShardMap) -> str:
+        """Raise the map's barrier on every responsive node, and store it in every shard. Return "" or the obstacle."""
+        request = UpdateBarrierRequest(map=shard_map, marks_shards=True)
+        remaining = set(range(1, self._host.node.shards.data_shards + 1))
+        with suppress(TimeoutError):
+            async with asyncio.timeout(MARK_TIMEOUT_S):
+                while True:
+                    async with aclosing(self._call_all_nodes(request)) as replies:
+                        async for reply in replies:
+                            remaining -= set(reply.shards)
+                    if not remaining:
+                        break
+                    await asyncio.sleep(RETRY_PAUSE_S)
+        return f"these shards have no reachable leader: {', '.join(map(str, sorted(remaining)))}" if remaining else ""
+
+    async def announce_map(self) -> None:
+        """Send the map to every responsive node, so that it lifts its barrier now rather than at the next heartbeat."""
+        with suppress(TimeoutError, TenfoldError):
+            request = UpdateBarrierRequest(map=self._host.node.meta.leader_map())
+            async with asyncio.timeout(ANNOUNCE_TIMEOUT_S), aclosing(self._call_all_nodes(request)) as replies:
+                async for _ in replies:
+                    pass
+
     async def _reset(self, mark: WipeMark) -> None:
         """Empty the shards, clear the nodes, empty the shards of what was in flight, and record the end.
 
         `mark` identifies the reset. This sets `mark.final` before the second pass over the shards.
         """
-        in_flight = await self._wipe_shards(WipeShardsRequest(mark=mark))
+        in_flight = await self._wipe_shards(WipeShardsRequest(mark=mark, is_overdue=True))
         await self._clear_nodes(ClearNodeRequest(mark=mark))
         mark.final = True
-        await self._wipe_shards(WipeShardsRequest(mark=mark, in_flight=in_flight))
+        await self._wipe_shards(WipeShardsRequest(mark=mark, in_flight=in_flight, is_overdue=True))
         self.obstacle = "a snapshot is still being restored"
         await self._local.restore_snapshot(mark.reset)
         await self._host.node.meta.propose(MetaCommand(finish_reset=mark.reset))
@@ -115,7 +149,6 @@ class ResetDriver:
         in_flight = InFlight()
         while True:
             self.obstacle = _describe_shards(remaining)
-            request.is_overdue = self._barrier.lifted is not None
             async with aclosing(self._call_all_nodes(request)) as replies:
                 async for reply in replies:
                     remaining -= set(reply.shards)
@@ -175,6 +208,8 @@ class ResetDriver:
         local_node = self._host.node
         with suppress(ChannelBroken, TimeoutError, TenfoldError):
             if node == local_node.config.node:
+                if isinstance(request, UpdateBarrierRequest):
+                    return await self._local.update_barrier(request, context=None)
                 if isinstance(request, WipeShardsRequest):
                     return await self._local.wipe_shards(request, context=None)
                 return await self._local.clear_node(request, context=None)

@@ -62,9 +62,6 @@ class ShardWiper:
         self._locks: defaultdict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._empty_databases: dict[int, EmptyDatabase] = {}
 
-    def is_wiping(self, shard: int) -> bool:
-        return self._locks[shard].locked()
-
     async def wipe(self, replica: Replica, request: WipeShardsRequest, hooks: Iterable[ResetHook]) -> InFlight:
         """Empty a shard unless it has completed this pass, and return what it may still send to other shards.
 

@@ -30,6 +30,7 @@ from tenfold.cluster.extensions import Part
 from tenfold.cluster.formats.aws_signatures import SIGNATURE_ERROR_MESSAGES, verify_request
 from tenfold.cluster.local.aws_fallback import parse_aws_fallback
 from tenfold.cluster.protocols import PROTOCOLS, TESTED_PROGRAM_APP_ID
+from tenfold.node.engines.reset.background import ResetTasks
 from tenfold.node.late_imports import load_module
 from tenfold.node.protocols.aws.cross_origin import allows_any_origin
 from tenfold.node.protocols.aws.errors import AwsError
@@ -93,7 +94,10 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
         return keys.are_required and allows_any_origin(request)
 
     url = endpoints.settings.aws_fallback
-    fallback = FallbackService(parse_aws_fallback(url), endpoints.hook(FALLBACK_PROTOCOL)) if url else None
+    fallback = None
+    if url:
+        barrier = endpoints.parts[ResetTasks].barrier
+        fallback = FallbackService(parse_aws_fallback(url), endpoints.hook(FALLBACK_PROTOCOL), barrier)
     router = _Router(services, enabled, keys, endpoints.settings.deduplicates_retries, fallback)
 
     def open_http2(host_names: frozenset[str]) -> Http2Server:

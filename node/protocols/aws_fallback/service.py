@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 from http import HTTPStatus
 
@@ -11,6 +12,7 @@ from yarl import URL
 from tenfold.cluster.errors import PermissionDenied
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.faults.rule import Rule
+from tenfold.node.engines.reset.write_barrier import WriteBarrier
 from tenfold.node.faults import table
 from tenfold.node.faults.details import OK, Details, Outcome, render, render_fields
 from tenfold.node.faults.hook import INJECTED, RequestHook
@@ -36,8 +38,9 @@ SHOWN_PARAMETER = re.compile(r"(?:Name|Id|Arn)$")
 
 
 class FallbackService(Pipeline[FallbackCall, Response]):
-    def __init__(self, url: str, hook: RequestHook) -> None:
+    def __init__(self, url: str, hook: RequestHook, barrier: WriteBarrier) -> None:
         self.hook = hook
+        self._barrier = barrier
         self._url = url
 
     async def handle(self, call: FallbackCall) -> Response:
@@ -60,6 +63,8 @@ class FallbackService(Pipeline[FallbackCall, Response]):
             request.credential.require_admin(call.name)
 
     async def run(self, call: FallbackCall) -> Response:
+        while (lifted := self._barrier.lifted) is not None:  # The reset would delete what the request writes.
+            await asyncio.shield(lifted)
         request = call.request
         headers = {name: value for name, value in request.headers.items() if _is_forwarded(name)}
         headers |= {FORWARDED_HEADER: "1", "x-moto-account-id": ACCOUNT}  # Its ARNs then have the cluster's account.

@@ -87,7 +87,7 @@ class ClientConnection(ForwardingConnection):
         self._buffer = b""
         """What the client has sent before it has a server."""
         self._held = b""
-        """What it has sent while a reset is overdue."""
+        """What it has sent while a reset is pending."""
         self._startup_task: asyncio.Task[None] | None = None
         self._server: ServerConnection | None = None
         self._interceptor: Interceptor | None = None
@@ -103,7 +103,7 @@ class ClientConnection(ForwardingConnection):
         if self._interceptor is not None:
             if self._held:
                 self._hold(data)
-            elif (reset := self._proxy.overdue_reset()) is not None:
+            elif (reset := self._proxy.pending_reset()) is not None:
                 reset.add_done_callback(self._release)
                 self._hold(data)
             else:
@@ -122,7 +122,7 @@ class ClientConnection(ForwardingConnection):
             self.transport.pause_reading()
 
     def _release(self, reset: asyncio.Future[None]) -> None:
-        """Forward what the client has sent during an overdue reset, unless the session has ended."""
+        """Forward what the client has sent during a pending reset, unless the session has ended."""
         held, self._held = self._held, b""
         if not self.transport.is_closing():
             if len(held) > STARTUP_BYTES_MAX:

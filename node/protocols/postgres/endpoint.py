@@ -131,7 +131,7 @@ def _create_proxy(endpoints: Endpoints, server: Server) -> Proxy:
     proxy.used_databases = server.used_databases
     proxy.is_isolated = lambda: not endpoints.node.serving.can_serve
     barrier = endpoints.parts[ResetTasks].barrier
-    proxy.overdue_reset = lambda: barrier.lifted
+    proxy.pending_reset = lambda: barrier.lifted
     endpoints.release.handed_off = lambda: {session.client_fd for session in proxy.remote_sessions}
     proxy.hook = endpoints.hook("postgres")
     proxy.hook.tracer.count_lock_waits = proxy.count_lock_waits

@@ -142,7 +142,7 @@ class Proxy:
         """Returns the socket path that leads to a server through a third node, if the direct link is broken."""
         self.is_isolated: Callable[[], bool] = lambda: False
         """Returns whether this node has lost contact with a majority."""
-        self.overdue_reset: Callable[[], asyncio.Future[None] | None] = lambda: None
+        self.pending_reset: Callable[[], asyncio.Future[None] | None] = lambda: None
         """Returns the future for which clients must wait, because a reset would delete what they write, or None."""
         self.sessions: set[Session] = set()
         """The clients that this node itself forwards to the primary. Sessions on standbys are not included."""

@@ -42,7 +42,7 @@ class SavedMemory(SavedState):
         for source in self._sources:
             self._scripts.add(source)
         for shard, keys in self.keys.items():
-            state = await self._engine.leases.wait_for_lease(shard)
+            state = await self._engine.leases.wait_for_lease(shard, during_reset=True)
             for db, key, expiry_ms, packed_value, tags in keys:
                 state.space(db).import_key(key, expiry_ms, packed_value, list(tags))
         await _empty_client_caches(self._engine)
@@ -66,7 +66,7 @@ class RedisReset(ResetHook):
         It first waits for the leader's lease on the shard. By then, the keys that the previous leader hands over have
         arrived, so they cannot reappear after they were discarded.
         """
-        state = await self._engine.leases.wait_for_lease(replica.shard)
+        state = await self._engine.leases.wait_for_lease(replica.shard, during_reset=True)
         for db in list(state.spaces):  # These are the databases that have a keyspace in this shard.
             state.reset_database(db)
         state.scans.clear()

@@ -13,15 +13,18 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TypeVar
 
 from tenfold.cluster.ports import ReadView, View
-from tenfold.proto.gen.reset_pb2 import WipeMark
+from tenfold.proto.gen.reset_pb2 import BarrierMark, WipeMark
 
 RESET_SERVICE = "reset"
 """The service name in a wipe's log entries. It also names the view that stores the mark, and the cluster feature."""
+FEATURE_RESET_BARRIER = "reset barrier"
+"""A node with this feature applies the entries that prepare a reset."""
 ROW_COST_BYTES = 1024
 """The bytes that each deleted row is charged to a batch besides its size, which limits the number of small rows."""
 RESTORE_BATCH_BYTES = 1 << 20
 """How much of a snapshot one log entry restores."""
 _MARK_KEY = b"mark"
+_BARRIER_KEY = b"barrier"
 
 Row = TypeVar("Row", bound=Sequence[object])
 
@@ -76,6 +79,18 @@ def in_batches(rows: Iterable[Row]) -> Iterator[list[Row]]:
 def store_mark(mark: WipeMark, view: View) -> None:
     """Record that the shard has completed the pass of a reset that `mark` identifies."""
     view.put(_MARK_KEY, mark.SerializeToString())
+
+
+def stored_barrier(view: ReadView) -> BarrierMark:
+    """Return the newest barrier that was raised in the shard. Its number is 0 if there was none."""
+    return BarrierMark.FromString(view.get(_BARRIER_KEY) or b"")
+
+
+def store_barrier(barrier: BarrierMark, view: View) -> None:
+    """Record a barrier, unless the shard has a newer one of the same cluster."""
+    stored = stored_barrier(view)
+    if stored.cluster_id != barrier.cluster_id or stored.number < barrier.number:
+        view.put(_BARRIER_KEY, barrier.SerializeToString())
 
 
 def has_completed(mark: WipeMark, view: ReadView) -> bool:

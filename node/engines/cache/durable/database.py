@@ -218,7 +218,7 @@ class Database:
         """Wait for the leader lease. Raises TRYAGAIN if the term in which the database was opened is over."""
         if not self.closed:
             shard = self._state.replica.shard
-            state = self._leases.leased_state(shard) or await self._leases.wait_for_lease(shard)
+            state = self._leases.leased_state(shard) or await self._leases.wait_for_lease(shard, during_reset=True)
             if state is self._state and not self.closed:  # It may have been closed during the wait.
                 return
         raise RedisError("TRYAGAIN the shard has a new leader")

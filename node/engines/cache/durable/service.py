@@ -103,7 +103,7 @@ class DurableService:
                 node = self._env.peers.outdated_peer_by_feature[SERVICE_NAME]
                 raise error(f"{node} runs an older release; run `tenfold restart --rolling` to use a durable database")
             # All keys of a durable database are in one shard, so the empty key finds that shard too.
-            state = await self._leases.wait_for_lease(self._env.shard_of_key(db, b""))
+            state = await self._leases.wait_for_lease(self._env.shard_of_key(db, b""), during_reset=True)
             journal = Journal(state.replica, state.term, RecordNames(db))
             try:
                 log_index = await journal.recover()

@@ -34,7 +34,7 @@ class ChangeReports:
             raise RedisError("ERR a later poll has replaced this one")
         terms = {}
         for shard in range(1, engine.env.shard_count + 1):
-            if (state := engine.leases.leased_state(shard)) is not None:
+            if (state := engine.leases.leased_state(shard, during_reset=True)) is not None:
                 state.listen_to_store()
                 terms[shard] = state.term
         return encode(
@@ -56,7 +56,7 @@ class ChangeReports:
                 is_data_shard
                 and replica.leading
                 and shard not in renewals
-                and engine.leases.leased_state(shard) is None
+                and engine.leases.leased_state(shard, during_reset=True) is None
             ):
                 renewals[shard] = engine.env.spawn(self._renew_lease(shard))
         self._lease_renewals = renewals
@@ -64,4 +64,4 @@ class ChangeReports:
 
     async def _renew_lease(self, shard: int) -> None:
         with suppress(RedisError, TimeoutError):  # The reports then make no claim for the shard.
-            await self._engine.leases.wait_for_lease(shard)
+            await self._engine.leases.wait_for_lease(shard, during_reset=True)

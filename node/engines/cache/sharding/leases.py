@@ -4,6 +4,9 @@ Invariant: a shard is served only while its Raft leader lease holds, so no two n
 
 A quiescent Raft leader has paused its idle group and holds no lease, so the first command wakes it. A new leader must
 also have fetched the keys of the previous one (see `handover.py`).
+
+A shard that awaits a reset is not served either, because the reset would delete what is acknowledged from memory. Only
+the work that the reset waits for passes `during_reset`.
 """
 
 from __future__ import annotations
@@ -49,7 +52,7 @@ class Leases:
         """Return this node if it may serve a shard now, and otherwise the believed leader, or "" if there is none."""
         return self._env.node_id if self.leased_state(shard) is not None else self._leaders.leader(shard)
 
-    def leased_state(self, shard: int) -> ShardState | None:
+    def leased_state(self, shard: int, *, during_reset: bool = False) -> ShardState | None:
         """Return a shard's state if this node may serve it now: it leads, holds the lease and has the keys.
 
         If the cached lease is not valid, this calls `_renew_lease`, which may retire the state or start a takeover.
@@ -59,9 +62,11 @@ class Leases:
             state is not None
             and self._env.monotonic() < state.lease_until_s
             and state.core.leads_undisturbed(state.term)
+            and not state.replica.awaits_reset
         ):
             return state
-        return self._renew_lease(shard)
+        state = self._renew_lease(shard)
+        return None if state is None or (state.replica.awaits_reset and not during_reset) else state
 
     def _renew_lease(self, shard: int) -> ShardState | None:
         """Return the shard's state with `lease_until_s` extended, or None if this node may not serve it now.
@@ -93,20 +98,20 @@ class Leases:
         state.lease_until_s = now_s + core.hold_lease() * tick_s
         return state
 
-    async def wait_for_lease(self, shard: int) -> ShardState:
+    async def wait_for_lease(self, shard: int, *, during_reset: bool = False) -> ShardState:
         """Wait until this node may serve a shard. Raises TRYAGAIN if another leads, TimeoutError after DEADLINE_S."""
         async with asyncio.timeout(DEADLINE_S):
-            while (state := self.leased_state(shard)) is None:
+            while (state := self.leased_state(shard, during_reset=during_reset)) is None:
                 if self._leaders.is_led_elsewhere(shard):
                     raise RedisError("TRYAGAIN another node leads the shard")
-                await self.prompt_leader(shard)
+                await self.prompt_leader(shard, during_reset=during_reset)
             return state
 
-    async def prompt_leader(self, shard: int) -> None:
+    async def prompt_leader(self, shard: int, *, during_reset: bool = False) -> None:
         """Take one step towards serving a shard. The caller then checks whether it can be served.
 
         This asks who leads, transfers a leadership that can get no lease, renews the lease with a read, or waits for
-        an election or the takeover.
+        an election, the takeover or the end of a reset.
         """
         replica = self._leaders.informed_replica(shard)
         if replica is None:
@@ -114,7 +119,7 @@ class Leases:
             return
         if replica.core.transfer_sent:  # After sending TimeoutNow, it cannot get a lease again in this term.
             start_transfer(replica, {*self._env.peers.up()})
-        if not replica.leading or replica.core.transferring:
+        if not replica.leading or replica.core.transferring or (replica.awaits_reset and not during_reset):
             await asyncio.sleep(RETRY_PAUSE_S)
             return
         # A linearizable read wakes a quiescent leader and renews its lease.
@@ -123,7 +128,7 @@ class Leases:
         timer = asyncio.get_running_loop().call_later(LEASE_READ_TIMEOUT_S, read.expire)
         await read.latch.future
         timer.cancel()
-        if self.leased_state(shard) is not None:
+        if self.leased_state(shard, during_reset=during_reset) is not None:
             return
         if (takeover := self._handover.takeover_of(shard)) is not None:
             await asyncio.wait([takeover])

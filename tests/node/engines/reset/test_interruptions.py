@@ -18,6 +18,7 @@ from tenfold.cluster.ring.ring import shard_of
 from tenfold.cluster.types import DEFAULTS_DURABLE_REDIS
 from tenfold.node.engines.reset.background import ResetTasks
 from tenfold.node.engines.reset.hook import ResetHook, WipeBlocked
+from tenfold.node.engines.reset.preparation import Preparation
 from tenfold.node.engines.reset.snapshots import Snapshots
 from tests.client.contract.world import ContractWorld
 from tests.node.cluster_world import ClusterWorld
@@ -187,7 +188,15 @@ async def test_a_call_that_times_out_returns_only_once_writes_are_refused(world,
     assert (await world.put(key, b"new", node=world.nodes[node])).code == Code.OVERLOADED
 
 
-async def test_a_call_that_cannot_wait_for_the_refusal_does_not_promise_it(world):
+async def test_a_call_that_loses_contact_knows_that_writes_are_refused(world):
+    reset = await stall_a_reset(world)
+    await world.crash(*world.names)
+    with pytest.raises(DeadlineExceeded, match="refuses writes"):
+        await reset
+
+
+async def test_an_unprepared_call_that_cannot_wait_for_the_refusal_does_not_promise_it(world, monkeypatch):
+    monkeypatch.setattr(Preparation, "is_supported", False)
     reset = await stall_a_reset(world)
     reset.cancel()
     await world.advance_time(0.1)
@@ -240,8 +249,10 @@ async def test_write_through_acknowledges_nothing_during_a_stalled_pass(tmp_path
 async def test_an_overdue_reset_can_drain_a_write_back_cache(tmp_path):
     async with ContractWorld(tmp_path, program_class=None) as world:
         await world.admin.cache.configure(0, write="back", store="rows/")
+        await world.admin.cache.put("old", "value", ttl=3600)
+        assert not await world.admin.kv.count(prefix="rows/")  # The write is still in the buffer.
         async with stalled_pass(world):
-            await world.admin.cache.put("new", "value", ttl=3600)
+            pass
         assert not await world.admin.kv.count(prefix="rows/")
 
 

@@ -7,6 +7,8 @@ from unittest.mock import AsyncMock, Mock
 
 from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.node.access.table import CredentialTable
+from tenfold.node.engines.reset.background import ResetTasks
+from tenfold.node.engines.reset.write_barrier import WriteBarrier
 from tenfold.node.faults.hook import RequestHook
 from tenfold.node.protocols.aws.endpoint import open_endpoint
 
@@ -14,13 +16,14 @@ SECRET = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"
 
 
 @asynccontextmanager
-async def running_endpoint(secret, hook=RequestHook, services=("s3", "sqs", "dynamodb"), **settings):
+async def running_endpoint(secret, hook=RequestHook, services=("s3", "sqs", "dynamodb"), barrier=None, **settings):
     listener = socket.create_server(("127.0.0.1", 0))
     endpoints = SimpleNamespace(
         node=SimpleNamespace(access=CredentialTable(), peers=SimpleNamespace(all_support=lambda feature: True)),
         client=AsyncMock(return_value=AsyncMock(**{"queue.query": Mock()})),
         settings=ProtocolSettings(list(services), secret, **settings),
         hook=hook,
+        parts={ResetTasks: SimpleNamespace(barrier=barrier or WriteBarrier())},
         is_in_use=lambda protocol: False,
     )
     close = await open_endpoint(endpoints, [listener])

@@ -81,6 +81,27 @@ def test_an_experiment_keeps_the_url_and_refuses_to_share_the_emulator(tmp_path)
         build_explored_experiment(ExploreOptions(Options([str(path)]), jobs=2))
 
 
+async def test_a_request_waits_for_the_end_of_a_reset(emulator, call):
+    class StandingBarrier:
+        is_asked = asyncio.Event()
+        ended = asyncio.get_running_loop().create_future()
+
+        @property
+        def lifted(self):
+            self.is_asked.set()
+            return None if self.ended.done() else self.ended
+
+    barrier = StandingBarrier()
+    async with running_endpoint(SECRET, barrier=barrier, aws_fallback=emulator.url) as address:
+        request = asyncio.create_task(call(address, "secretsmanager", "list_secrets"))
+        await asyncio.wait_for(barrier.is_asked.wait(), 30)
+        done, _ = await asyncio.wait([request], timeout=0.1)
+        assert not done and not emulator.requests
+        barrier.ended.set_result(None)
+        await request
+    assert len(emulator.requests) == 1
+
+
 async def test_only_signed_requests_for_other_services_are_forwarded(emulator, call):
     async with running_endpoint(SECRET, aws_fallback=emulator.url) as address:
         emulator.reply = 200, b'{"SecretString": "hunter"}'
