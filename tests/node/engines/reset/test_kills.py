@@ -100,23 +100,22 @@ async def test_a_write_after_the_kill_survives(victims, replicas):
     assert outcomes == {b"old", b""}
 
 
-async def test_a_leader_with_an_outdated_map_finds_the_barrier_in_its_log(monkeypatch):
-    async def fail_to_persist(cluster_map):
+@pytest.mark.parametrize("replicas", [1, 3])
+async def test_a_leader_with_an_outdated_map_finds_the_barrier_in_its_shard(monkeypatch, replicas):
+    """A single replica applies its log before it is elected. One of three has yet to apply the mark."""
+
+    async def do_nothing(*_):
         pass
 
-    async with KillWorld(replicas=1) as world:
+    async with KillWorld(replicas) as world:
         await world.prepare()
-        monkeypatch.setattr(ClusterMap, "persist", fail_to_persist)
-        world.blocker.is_blocking = True
-        world.start_command()
-        await world.advance_time(0.5)
-        world.kill_command()
-        key, node = world.key_away_from_the_metadata_shard()
-        await world.crash(*world.names)
-        assert not (await world.start(node)).map.current.barriers_raised
-        while (reply := await world.put(key, b"new", node=world.nodes[node])).code == Code.NOT_LEADER:
-            await asyncio.sleep(0.001)
-        assert reply.code == Code.OVERLOADED
+        monkeypatch.setattr(ClusterMap, "persist", do_nothing)
+        await world.admin.call("Run", ResetRequest(), service="Reset")
+        monkeypatch.setattr(ClusterMap, "update", do_nothing)
+        await world.restart(*world.names)
+        assert not any(node.map.current.barriers_raised for node in world.nodes.values())
+        await world.advance_time(2)
+        assert all(await world.refusals())
 
 
 async def test_a_reset_that_its_caller_never_confirms_is_cancelled():
