@@ -12,14 +12,14 @@ The StatefulSet replaces the pod at once, so a node cannot be kept down, and sta
 
 from __future__ import annotations
 
+import asyncio
 import re
 from collections.abc import Mapping
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from functools import cached_property
 from http import HTTPStatus
 
 from tenfold.cluster.errors import Code, TenfoldError, invalid
-from tenfold.cluster.local.launcher import poll_until
 from tenfold.cluster.local.node_client import NodeClient
 from tenfold.cluster.node_address import NodeAddress, in_place_of
 from tenfold.cluster.ports import ChannelBroken, Dial
@@ -112,15 +112,21 @@ class PodControl:
         if (deleted := self._deleted.get(node)) is None:
             return
         name = deleted.metadata.name
-
-        async def is_replaced() -> bool:
-            with suppress(KubernetesError):  # For a moment, no pod has this name.
+        loop = asyncio.get_running_loop()
+        give_up_at = loop.time() + REPLACEMENT_TIMEOUT_S
+        while True:
+            wait_s, advice = POLL_S, f"see `kubectl describe pod {name}`"
+            try:
                 pod = await self._api.get_pod(name)
-                return pod.metadata.uid != deleted.metadata.uid and _is_running(pod)
-            return False
-
-        problem = f"no new pod {name} runs after {REPLACEMENT_TIMEOUT_S:g} s; see `kubectl describe pod {name}`"
-        await poll_until(is_replaced, REPLACEMENT_TIMEOUT_S, problem, POLL_S)
+                if pod.metadata.uid != deleted.metadata.uid and _is_running(pod):
+                    break
+            except KubernetesError as error:
+                if error.status != HTTPStatus.NOT_FOUND:  # For a moment, no pod has this name.
+                    wait_s, advice = max(POLL_S, error.retry_after_s or 0.0), str(error)
+            if loop.time() + wait_s > give_up_at:
+                problem = f"no new pod {name} was seen to run within {REPLACEMENT_TIMEOUT_S:g} s; {advice}"
+                raise TenfoldError(Code.DEADLINE_EXCEEDED, problem)
+            await asyncio.sleep(wait_s)
         self._deleted.pop(node, None)
 
 

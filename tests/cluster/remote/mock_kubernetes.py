@@ -7,6 +7,7 @@ import threading
 import uuid
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from typing import NamedTuple
 
 import yaml
 
@@ -23,6 +24,15 @@ def manifest_of(kind):
     return next(manifest for manifest in yaml.safe_load_all(MANIFEST.read_text()) if manifest["kind"] == kind)
 
 
+class Failure(NamedTuple):
+    """Replaces the reply to one request, which takes effect only if it `is_applied`. Status 0 is no reply at all."""
+
+    status: int
+    body: bytes = b""
+    retry_after: str = ""
+    is_applied: bool = False
+
+
 class MockKubernetes:
     """Serves one StatefulSet and its `pods` during a `with` block. Deleting a pod only marks it as terminating."""
 
@@ -32,6 +42,7 @@ class MockKubernetes:
         self.pods = {}
         self.deletions = []  # the name and the grace period of each that was no dry run
         self.requests = 0
+        self.failures = []  # for the next requests
         self.account = directory / "account"
         self.account.mkdir()
         authority = create_authority("kubernetes")
@@ -69,7 +80,6 @@ class MockKubernetes:
 
     def answer(self, verb, path, authorization, options):
         """Return the status and the document of a reply."""
-        self.requests += 1
         if authorization != f"Bearer {self.token}":
             return 401, {"message": "Unauthorized"}
         group, resource, name = ROUTE.fullmatch(path).groups("")
@@ -92,10 +102,19 @@ class MockKubernetes:
 class _Handler(BaseHTTPRequestHandler):
     def _serve(self):
         options = json.loads(self.rfile.read(int(self.headers["Content-Length"] or 0)) or "{}")
-        verb = self.command.lower()
-        status, document = self.server.api.answer(verb, self.path, self.headers["Authorization"], options)
-        body = json.dumps(document).encode()
+        api = self.server.api
+        api.requests += 1
+        failure = api.failures.pop(0) if api.failures else None
+        if failure is None or failure.is_applied:
+            status, document = api.answer(self.command.lower(), self.path, self.headers["Authorization"], options)
+            body = json.dumps(document).encode()
+        if failure is not None:
+            status, body = failure.status, failure.body
+        if not status:
+            return
         self.send_response(status)
+        if failure is not None and failure.retry_after:
+            self.send_header("Retry-After", failure.retry_after)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
         self.wfile.write(body)

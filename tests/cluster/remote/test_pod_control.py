@@ -10,12 +10,12 @@ import yaml
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.node_address import NodeAddress, recipient_of
 from tenfold.cluster.ports import ChannelBroken, WrongNode
-from tenfold.cluster.remote import pod_control
+from tenfold.cluster.remote import kubernetes_api, pod_control
 from tenfold.cluster.remote.kubernetes_api import HOST_VARIABLE
 from tenfold.cluster.remote.node_control import Action
 from tenfold.cluster.remote.pod_control import PodControl
 from tenfold.cluster.security.certificates import create_authority
-from tests.cluster.remote.mock_kubernetes import MANIFEST, MockKubernetes, manifest_of
+from tests.cluster.remote.mock_kubernetes import MANIFEST, Failure, MockKubernetes, manifest_of
 from tests.waiting import until
 
 POD = "tenfold-1"
@@ -65,6 +65,7 @@ def node():
 @pytest.fixture
 def control(api, node, monkeypatch):
     monkeypatch.setattr(pod_control, "POLL_S", 0.001)
+    monkeypatch.setattr(kubernetes_api, "BACKOFF_S_MAX", 0.001)
     return PodControl("tenfold", node.dial)
 
 
@@ -137,6 +138,24 @@ async def test_a_pod_that_has_taken_the_name_since_the_checks_is_not_deleted(api
     await control.run(Action.KILL, "n2", ADDRESS)
     await control.run(Action.START, "n2", ADDRESS)
     assert not api.deletions
+
+
+async def test_a_kill_is_completed_although_the_deletion_fails_at_first(api, node, control):
+    def die_during_an_outage():
+        node.die()
+        api.failures = [Failure(429), Failure(0), Failure(503)]
+
+    node.on_kill = die_during_an_outage
+    await control.run(Action.KILL, "n2", ADDRESS)
+    assert api.deletions == [(POD, 1)]
+
+
+async def test_the_wait_for_a_new_pod_respects_retry_after_and_names_the_refusal(api, control):
+    await control.run(Action.KILL, "n2", ADDRESS)
+    api.failures = [Failure(429, b"slow down", "600")]
+    api.create_pod(POD, POD_IP)
+    with pytest.raises(TenfoldError, match=r"no new pod tenfold-1 .* answered 429: slow down"):
+        await control.run(Action.START, "n2", ADDRESS)
 
 
 async def test_the_pods_of_a_later_stateful_set_of_the_same_name_are_left_alone(api, node, control):
