@@ -3,7 +3,7 @@
 It samples the nodes over the client's own connections, so it sees the cluster as that client does. From there, a kill
 looks like a clean stop, and a pause like an overload. A fault is therefore recorded as `down` or `silent`, and as
 having begun at the last sample that did not show it. Behind a forwarded port, the loss of all nodes also looks like
-the end of the forwarding.
+the end of the forwarding. A node that refuses the poll has no fault, but is left out of all explanations.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from tenfold.cluster.node_address import NodeAddress, recipient_of
 from tenfold.cluster.ports import Channel, Stream
 from tenfold.cluster.telemetry.events import MEMBER_ADDED, MEMBER_REMOVED, NODE_RESTARTED, Category
 from tenfold.cluster.telemetry.sampler import Sampler
-from tenfold.cluster.telemetry.samples import NodeSample, NodeState, Sample, ShardSample
+from tenfold.cluster.telemetry.samples import UNREACHABLE, NodeSample, NodeState, Sample, ShardSample
 
 SAMPLE_EVERY_S = 0.4
 TIMEOUT_S = 1.5
@@ -42,6 +42,10 @@ STEPS: Mapping[NodeState, Step] = MappingProxyType({NodeState.DOWN: DOWN, NodeSt
 CLAUSES = MappingProxyType({NodeState.DOWN: "is down", NodeState.UNRESPONSIVE: "does not respond"})
 CLIENT_PROTOCOLS = ("native", "redis")
 """The protocols whose endpoint faults reach the watcher's client."""
+NO_EVENTS = (
+    "Only a credential with admin:all may read the nodes' events, so the report will list no elections or moves. "
+    "Faults and leaders are still observed."
+)
 
 
 class _ClientChannel:
@@ -81,9 +85,11 @@ class Observer:
         self._sampled_ns = 0  # when the previous sample began
         self._members: set[str] = set()  # those that were there at the start, or have answered since
         self._node_faults: dict[str, ObservedFault] = {}
-        self._returned_unsampled: set[str] = set()  # those whose fault has ended, as only a relay has shown so far
+        self._returned_unsampled: set[str] = set()  # those whose fault has ended, although they cannot be sampled yet
         self._rules: dict[str, tuple[Rule, ObservedFault]] = {}
         self._may_miss_rules = True
+        self._refusing: set[str] = set()
+        self._has_announced_missing_events = False
 
     def _dial(self, address: str) -> Channel:
         return _ClientChannel(self._router, address)
@@ -105,22 +111,35 @@ class Observer:
     async def observe(self) -> None:
         started_ns = self._journal.now_ns()
         sample = await self._sampler.sample()
-        is_first = not self._nodes
+        is_first = not self._members
         # A node that the client reaches through another one is running, but cannot be sampled.
         # One that has just been removed is still in this sample, although the client no longer connects to it.
-        unsampled = {node.node for node in sample.nodes if node.state is not NodeState.UP}
+        unsampled = {node.node for node in sample.nodes if node.state in UNREACHABLE}
         relayed = unsampled & self._router.relays.in_use.keys()
-        left_out = {*relayed, *self._sampler.shard_map.removed}
+        self._follow_refusals(sample)
+        left_out = {*relayed, *self._refusing, *self._sampler.shard_map.removed}
         self._nodes = {node.node: node for node in sample.nodes if node.node not in left_out}
         self._members |= {node.node for node in sample.nodes if is_first or node.state is NodeState.UP}
         self._follow_nodes(sample, relayed)
         self._shards = {shard.shard: shard for shard in sample.shards}
         self._journal.note_replicas({shard.shard: _voters(shard) for shard in sample.shards})
         self._may_miss_rules |= any(event.category in (Category.FAULT, Category.NODE) for event in sample.events)
+        self._may_miss_rules |= any(node.state is NodeState.UP and not node.has_telemetry for node in sample.nodes)
         if self._may_miss_rules or self._rules:
             await self._follow_rules()
         self._add_to_timeline(sample)
         self._sampled_ns = started_ns
+
+    def _follow_refusals(self, sample: Sample) -> None:
+        """Say what cannot be observed."""
+        refusals = {node.node: node.refusal for node in sample.nodes if node.state is NodeState.REFUSING}
+        if new := [name for name in refusals if name not in self._refusing]:
+            self._announce(f"The state of {join_names(new)} cannot be read: {refusals[new[0]]}.", Tone.WARNING)
+        self._refusing = set(refusals)
+        lacks_events = any(node.state is NodeState.UP and node.refusal for node in sample.nodes)
+        if lacks_events and not self._has_announced_missing_events:
+            self._has_announced_missing_events = True
+            self._announce(NO_EVENTS, Tone.MUTED)
 
     def _add_to_timeline(self, sample: Sample) -> None:
         timeline = self.timeline
@@ -146,8 +165,9 @@ class Observer:
                 if node is not None and node.state is NodeState.UP:
                     self._announce(f"{name} {'has restarted' if name in restarted else 'responds again'}.", Tone.GOOD)
                     restarted.discard(name)
-                elif name in relayed:
-                    self._announce(f"{name} responds again, so far only through another node.", Tone.GOOD)
+                elif name in relayed or name in self._refusing:
+                    route = ", so far only through another node" if name in relayed else ""
+                    self._announce(f"{name} responds again{route}.", Tone.GOOD)
                     self._returned_unsampled.add(name)
         for name, node in self._nodes.items():
             led = self._describe_leadership(name)
@@ -173,8 +193,8 @@ class Observer:
     def _silent_forwarded_ports(self) -> str:
         """Return the forwarded ports if no node answers through them, and otherwise an empty string."""
         ports = self._token_dial.forwarded_ports if self._token_dial else None
-        is_silent = ports is not None and all(node.state is not NodeState.UP for node in self._nodes.values())
-        return str(ports) if is_silent else ""
+        has_answer = self._refusing or any(node.state is NodeState.UP for node in self._nodes.values())
+        return "" if ports is None or has_answer else str(ports)
 
     def _describe_leadership(self, node: str) -> str:
         led = sum(shard.leader == node for shard in self._shards.values())

@@ -140,7 +140,9 @@ class Monitor:
 
         sample, faults = await asyncio.gather(self._sampler.sample(), self._list_faults())
         nodes = describe_nodes(connection, sample.nodes)
-        running = (node for node in nodes if node.status in (NodeStatus.UP, NodeStatus.UNRESPONSIVE))
+        running = (
+            node for node in nodes if node.status in (NodeStatus.UP, NodeStatus.UNRESPONSIVE, NodeStatus.REFUSING)
+        )
         previously_running = connection.running
         cluster_id = bytes.fromhex(settings.cluster_id)
         connection.running = {node.name: NodeAddress(node.sample.address, cluster_id, node.name) for node in running}

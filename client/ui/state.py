@@ -18,7 +18,7 @@ from tenfold.cluster.faults.handles import ActiveFault
 from tenfold.cluster.local.launcher import Condition
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.telemetry.events import Event
-from tenfold.cluster.telemetry.samples import NodeSample, NodeState, PostgresSample, Sample, ShardSample, Traffic
+from tenfold.cluster.telemetry.samples import UNREACHABLE, NodeSample, PostgresSample, Sample, ShardSample, Traffic
 
 
 class NodeStatus(StrEnum):
@@ -27,6 +27,7 @@ class NodeStatus(StrEnum):
     UP = "up"
     STARTING = "starting"
     UNRESPONSIVE = "unresponsive"
+    REFUSING = "refusing"
     PAUSED = "paused"
     DOWN = "down"
 
@@ -117,7 +118,7 @@ def describe_nodes(connection: Connection, samples: Sequence[NodeSample]) -> lis
         return [NodeView(sample.node, NodeStatus(sample.state), "", sample, []) for sample in samples]
     launcher = connection.cluster.launcher
     local_nodes = connection.cluster.nodes
-    silent = [sample.node for sample in samples if sample.state is not NodeState.UP and sample.node in local_nodes]
+    silent = [sample.node for sample in samples if sample.state in UNREACHABLE and sample.node in local_nodes]
     conditions = launcher.conditions(silent)
     views = []
     for sample in samples:

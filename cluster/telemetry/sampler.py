@@ -1,6 +1,8 @@
 """Polls all nodes of a cluster and returns samples. It needs no majority, and no node has to be up.
 
 A node's *incarnation* is a number that grows with each of its starts. Each process numbers its own events.
+
+Only silence makes a node unresponsive. A node that replies with an error is running, and is reported as *refusing*.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from tenfold.cluster.telemetry import events
 from tenfold.cluster.telemetry.deliveries import describe_deliveries
 from tenfold.cluster.telemetry.events import Category, Event, create_event
 from tenfold.cluster.telemetry.postgres import PrimaryTracker
-from tenfold.cluster.telemetry.samples import NodeSample, NodeState, Sample
+from tenfold.cluster.telemetry.samples import UNREACHABLE, NodeSample, NodeState, Sample
 from tenfold.cluster.telemetry.shards import sample_shards
 from tenfold.cluster.telemetry.traffic import TrafficTotals
 from tenfold.cluster.wire.channel import dial as dial_grpc
@@ -45,6 +47,7 @@ class _PolledNode:
     last_event: int = 0  # the number of the last event received from its current process
     cpu_cores: float = 0.0
     has_telemetry: bool = True
+    refusal: str = ""
 
 
 class Sampler:
@@ -96,8 +99,8 @@ class Sampler:
         events_by_node = await asyncio.gather(*(self._poll(node, traffic) for node in nodes))
         new_events = [event for node_events in events_by_node for event in node_events if self._note_if_new(event)]
         replies = {node.name: node.reply for node in nodes if node.reply and node.state is NodeState.UP}
-        unresponsive = [node.name for node in nodes if node.state is NodeState.UNRESPONSIVE]
-        postgres, failover_events = self._primary_tracker.update(time.time(), replies, unresponsive)
+        unseen = [node.name for node in nodes if node.state in (NodeState.UNRESPONSIVE, NodeState.REFUSING)]
+        postgres, failover_events = self._primary_tracker.update(time.time(), replies, unseen)
         statuses = [reply.status for reply in replies.values()]
         return Sample(
             time_s=time_s,
@@ -144,8 +147,12 @@ class Sampler:
         try:
             async with asyncio.timeout(self._timeout_s):
                 reply = await self._read(node)
-        except (TimeoutError, TenfoldError):
+        except TimeoutError:
             return _mark_unreachable(node, NodeState.UNRESPONSIVE)
+        except TenfoldError as error:
+            if error.code is Code.DEADLINE_EXCEEDED:
+                return _mark_unreachable(node, NodeState.UNRESPONSIVE)
+            return _mark_refusing(node, error)
         except ChannelBroken as error:
             is_frozen = any(word in str(error).lower() for word in TIMEOUT_WORDS)
             return _mark_unreachable(node, NodeState.UNRESPONSIVE if is_frozen else NodeState.DOWN)
@@ -156,7 +163,7 @@ class Sampler:
         return _accept_reply(node, reply, traffic)
 
     async def _read(self, node: _PolledNode) -> TelemetryReply:
-        """Call the Telemetry service, or its nearest equivalent on a node of an older release."""
+        """Call the Telemetry service, or its nearest equivalent if the node lacks it or the caller may not use it."""
         request = TelemetryRequest(
             incarnation=node.reply.status.incarnation if node.reply else 0,
             after_event=node.last_event,
@@ -165,15 +172,17 @@ class Sampler:
         try:
             reply: TelemetryReply = await node.channel.call("Telemetry", "Read", request, timeout_s=self._timeout_s)
         except TenfoldError as error:
-            if error.code is not Code.UNKNOWN_CAPABILITY:
+            if error.code not in (Code.UNKNOWN_CAPABILITY, Code.PERMISSION_DENIED):
                 raise
             node.has_telemetry = False
-            return await self._read_older_release(node.channel)
+            node.refusal = error.message if error.code is Code.PERMISSION_DENIED else ""
+            return await self._read_status(node.channel)
         node.has_telemetry = True
+        node.refusal = ""
         return reply
 
-    async def _read_older_release(self, channel: Channel) -> TelemetryReply:
-        """Build a reply from the status and the shard map of a node that lacks the Telemetry service."""
+    async def _read_status(self, channel: Channel) -> TelemetryReply:
+        """Build a reply from a node's status and shard map, which every release gives to every valid credential."""
         status = await channel.call("Node", "Status", node_pb2.StatusRequest(), timeout_s=self._timeout_s)
         shard_map = None
         if status.epoch > self.shard_map.epoch:
@@ -202,15 +211,25 @@ class Sampler:
             trouble=status.trouble,
             has_telemetry=is_up and node.has_telemetry,
             delivery_problems=tuple(describe_deliveries([status])),
+            refusal=node.refusal,
         )
 
 
 def _mark_unreachable(node: _PolledNode, state: NodeState) -> list[Event]:
     """Record a failed poll, and return an event if the node's state has changed."""
     previous_state, node.state = node.state, state
+    node.refusal = ""
     if previous_state in (None, state):
         return []
     return [_node_event(node, events.NODE_DOWN if state is NodeState.DOWN else events.NODE_UNRESPONSIVE)]
+
+
+def _mark_refusing(node: _PolledNode, error: TenfoldError) -> list[Event]:
+    """Record a refused poll, and return an event if the node has been unreachable until now."""
+    was_unreachable = node.state in UNREACHABLE
+    node.state = NodeState.REFUSING
+    node.refusal = error.message
+    return [_node_event(node, events.NODE_BACK)] if was_unreachable else []
 
 
 def _accept_reply(node: _PolledNode, reply: TelemetryReply, traffic: TrafficTotals) -> list[Event]:
@@ -227,7 +246,7 @@ def _accept_reply(node: _PolledNode, reply: TelemetryReply, traffic: TrafficTota
             previous = TelemetryReply()  # Its counters began at zero.
             node.last_event = 0
             new_events.append(_node_event(node, events.NODE_RESTARTED))
-        elif node.state is not NodeState.UP:
+        elif node.state in UNREACHABLE:
             new_events.append(_node_event(node, events.NODE_BACK))
         elapsed_s = now_s - node.replied_at_s
         traffic.add_node(previous.operations, reply.operations, elapsed_s)

@@ -15,6 +15,10 @@ class NodeState(StrEnum):
     UP = "up"
     UNRESPONSIVE = "unresponsive"  # no reply in time: it is paused or overloaded
     DOWN = "down"  # nothing listens at its address
+    REFUSING = "refusing"  # it replied with an error, so it runs, but nothing else is known
+
+
+UNREACHABLE = (NodeState.UNRESPONSIVE, NodeState.DOWN)
 
 
 class NodeSample(msgspec.Struct, frozen=True):
@@ -37,9 +41,11 @@ class NodeSample(msgspec.Struct, frozen=True):
     trouble: str = ""
     """Why it is unhealthy although it answers, such as a disk that hangs."""
     has_telemetry: bool = False
-    """False for an older release, which reports neither traffic nor events."""
+    """False if it reports neither traffic nor events: it runs an older release, or the caller is no administrator."""
     delivery_problems: tuple[str, ...] = ()
     """A sentence for each backlog of the shards that it leads, and for each destination of discarded messages."""
+    refusal: str = ""
+    """The error with which it refused the poll or, if it is up, only its traffic and events."""
 
 
 class ReplicaSample(msgspec.Struct, frozen=True):

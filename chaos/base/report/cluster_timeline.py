@@ -21,7 +21,7 @@ from tenfold.chaos.base.report.page import Lane, LaneChart, LegendEntry, Page, S
 from tenfold.cluster.ports import Dial
 from tenfold.cluster.telemetry.events import LEADER_ELECTED, Category, Event
 from tenfold.cluster.telemetry.sampler import Sampler
-from tenfold.cluster.telemetry.samples import Sample
+from tenfold.cluster.telemetry.samples import NodeState, Sample
 from tenfold.cluster.types import META_SHARD
 from tenfold.cluster.wire import channel
 
@@ -69,7 +69,10 @@ class ClusterTimeline:
                 self.on_event(event)
             if event.name == LEADER_ELECTED:
                 self._elected_s[int(event.fields["shard"]), int(event.fields["term"])] = event.time_s - self.origin_s
+        refusing = {node.node for node in sample.nodes if node.state is NodeState.REFUSING}
         for shard in sample.shards:
+            if not shard.leader and any(replica.node in refusing for replica in shard.replicas):
+                continue  # That node may well lead it.
             term = shard.term if shard.leader else NO_TERM
             self._observe(shard.shard, shard.leader, term, sample.time_s - self.origin_s)
 

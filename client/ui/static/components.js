@@ -3,7 +3,7 @@
 import { formatClock, toneClass } from "./charts.js";
 import { nodeTone, shardName } from "./health.js";
 import { h } from "./render.js";
-import { isRunning, runAction } from "./store.js";
+import { isRunning, runAction, store } from "./store.js";
 
 // Each tone has a shape, so that no state depends on colour alone. The paths fit a box of 10 by 10.
 const TONE_SHAPES = {
@@ -12,7 +12,14 @@ const TONE_SHAPES = {
   bad: "M2 .5l3 3l3 -3l1.5 1.5l-3 3l3 3l-1.5 1.5l-3 -3l-3 3l-1.5 -1.5l3 -3l-3 -3z",
   muted: "M1 4h8v2h-8z",
 };
-const STATUS_TONES = { up: "good", starting: "warning", unresponsive: "warning", paused: "warning", down: "bad" };
+const STATUS_TONES = {
+  up: "good",
+  starting: "warning",
+  unresponsive: "warning",
+  refusing: "warning",
+  paused: "warning",
+  down: "bad",
+};
 const COPIED_SHOWN_MS = 1200;
 
 const charts = new WeakMap(); // the chart that each container element holds
@@ -24,6 +31,17 @@ export function badge(text, tone) {
     h("path", { d: TONE_SHAPES[tone] }),
   );
   return h("span", { class: `badge ${toneClass(tone)}` }, shape, text);
+}
+
+/** Say what the page cannot show because a node refuses it, or return null. */
+export function refusalBanner() {
+  const nodes = store.cluster.nodes.filter((node) => node.sample.refusal);
+  if (!nodes.length) return null;
+  const refusing = nodes.filter((node) => node.status === "refusing");
+  const [named, hidden] = refusing.length ? [refusing, "state"] : [nodes, "traffic and events"];
+  const names = named.map((node) => node.name).join(", ");
+  const text = `The dashboard cannot read the ${hidden} of ${names}: ${named[0].sample.refusal}.`;
+  return h("p", { class: "banner tone-warning", role: "status" }, text);
 }
 
 export function statusBadge(node) {

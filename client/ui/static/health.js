@@ -44,12 +44,18 @@ export function deliveryProblems() {
   return store.cluster.nodes.flatMap((node) => node.sample.delivery_problems);
 }
 
+/** Return the nodes that run but refuse the dashboard's polls. Their replicas' roles are unknown. */
+export function refusingNodes() {
+  return store.cluster.nodes.filter((node) => node.status === "refusing");
+}
+
 /** Summarise the cluster in a tone and a few words. */
 export function clusterHealth() {
   if (!store.connected) return { tone: "muted", text: "Disconnected" };
   if (!store.cluster) return { tone: "muted", text: "Connecting" };
   const { problem, nodes, shards, faults } = store.cluster;
   if (problem) return { tone: "bad", text: "No cluster" };
+  if (refusingNodes().length) return { tone: "warning", text: `Refused by ${plural(refusingNodes().length, "node")}` };
   const notUp = nodes.filter((node) => node.status !== "up");
   if (nodes.every((node) => node.status === "down")) return { tone: "bad", text: "Cluster is stopped" };
   if (notUp.length === nodes.length) return { tone: "bad", text: "No node responds" };

@@ -32,6 +32,7 @@ class ScriptedNode:
         self.failure = None
         self.is_frozen = False
         self.is_old_release = False
+        self.admits_admins_only = False
         self.restart()
 
     def restart(self):
@@ -58,6 +59,8 @@ class ScriptedNode:
             return self.copy_status()
         if self.is_old_release:
             raise TenfoldError(Code.UNKNOWN_CAPABILITY, "Method not found!")
+        if self.admits_admins_only:
+            raise TenfoldError(Code.PERMISSION_DENIED, "Telemetry/Read needs admin rights")
         return await self.service.read(request, None)
 
     async def replies(self, service, method, request):
@@ -150,6 +153,29 @@ async def test_dead_frozen_and_foreign_nodes_are_told_apart(nodes, sampler):
     assert [(shard.leader, len(shard.replicas)) for shard in sample.shards] == [("", 3)]
     nodes["n2"].failure = None
     assert texts(await sampler.sample()) == ["n2 responds again"]
+
+
+async def test_a_caller_without_admin_rights_sees_the_nodes_and_what_it_is_refused(nodes, sampler):
+    for node in nodes.values():
+        node.admits_admins_only = True
+    sample = await sampler.sample()
+    assert {(node.state, node.has_telemetry, node.refusal) for node in sample.nodes} == {
+        ("up", False, "Telemetry/Read needs admin rights")
+    }
+    assert len(sample.shards) == 1
+    nodes["n1"].restart()
+    assert texts(await sampler.sample()) == ["n1 has restarted"]
+
+
+@pytest.mark.parametrize("code", [Code.UNAUTHENTICATED, Code.PERMISSION_DENIED, Code.OVERLOADED, Code.UNAVAILABLE])
+async def test_a_node_that_replies_with_an_error_is_not_unresponsive(nodes, sampler, code):
+    await sampler.sample()
+    nodes["n1"].failure = TenfoldError(code, "no")
+    sample = await sampler.sample()
+    assert (sample.nodes[0].state, sample.nodes[0].refusal, texts(sample)) == (NodeState.REFUSING, "no", [])
+    nodes["n1"].failure = None
+    sample = await sampler.sample()
+    assert (sample.nodes[0].state, sample.nodes[0].refusal, texts(sample)) == (NodeState.UP, "", [])
 
 
 async def test_a_node_that_never_replies_times_out(nodes):

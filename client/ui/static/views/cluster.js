@@ -1,6 +1,6 @@
 // The Cluster view: the nodes, the clients, the hash ring with the key lookup, the grid of replicas, and events.
 
-import { actionButton, card, emptyState, eventList, nodeName, statusBadge } from "../components.js";
+import { actionButton, card, emptyState, eventList, nodeName, refusalBanner, statusBadge } from "../components.js";
 import { deliveryProblems, plural, shardName, workingLeader } from "../health.js";
 import { keyField, lookup } from "../lookup.js";
 import { clockwiseStrip } from "../positions.js";
@@ -17,7 +17,8 @@ const ROUTINE_EVENTS = ["election started", "leader stepped down"]; // every cha
 function nodeFacts(node) {
   const { shards } = store.cluster;
   const replicas = shards.filter((shard) => shard.replicas.some((replica) => replica.node === node.name)).length;
-  if (node.status !== "up") return [`holds ${plural(replicas, "shard")}`, node.trouble || "no reply"];
+  const reason = node.sample.refusal || node.trouble || "no reply";
+  if (node.status !== "up") return [`holds ${plural(replicas, "shard")}`, reason];
   const led = shards.filter((shard) => workingLeader(shard) === node.name).length;
   const { resident_bytes: memoryBytes, cpu_cores: cores } = node.sample;
   const postgres = store.cluster.postgres.primary === node.name ? " · Postgres primary" : "";
@@ -128,6 +129,7 @@ export function clusterView() {
     store.cluster.is_local && nodes.every((node) => node.status === "down") && stoppedBanner(),
     store.cluster.postgres.has_lost_primary &&
       h("p", { class: "banner tone-bad" }, "Postgres has no primary. Its connections broke, and new ones wait."),
+    refusalBanner(),
     deliveryBanner(),
     h("ul", { class: "nodes", "aria-label": "Nodes" }, nodes.map(nodeCard), addNode),
     clientsCard(),

@@ -2,8 +2,8 @@
 
 import { get } from "../api.js";
 import { LaneChart, TimeChart, formatClock, formatDuration, formatNumber, toneClass } from "../charts.js";
-import { badge, card, chart, emptyState, eventList, segmented, table } from "../components.js";
-import { plural, stalledShards, workingLeader } from "../health.js";
+import { badge, card, chart, emptyState, eventList, refusalBanner, segmented, table } from "../components.js";
+import { plural, refusingNodes, stalledShards, workingLeader } from "../health.js";
 import { h } from "../render.js";
 import { latestTime, redraw, store } from "../store.js";
 import {
@@ -220,7 +220,8 @@ export function trafficView() {
   const axis = timeAxis(choices.windowS);
   const leaderOptions = { label: "Leader of each shard", laneHeight: 20, empty: "No node has responded yet" };
   return [
-    outageBanner(),
+    refusalBanner(),
+    !refusingNodes().length && outageBanner(),
     clientsChartCard(axis),
     card({ title: "Requests per second", aside: chooser("Period", "windowS", WINDOWS) }, requestsChart(axis, 200)),
     h("div", { class: "halves" }, errorsCard(axis), latencyCard(axis)),
