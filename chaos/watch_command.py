@@ -1,12 +1,14 @@
 """`tenfold chaos watch`: runs a watcher, shows its figures, and reports as `chaos run` does.
 
 The dashboard runs this command with the hidden option `--dashboard` (client/ui/clients.py). The figures are then JSON
-lines, each line of stdin kills the lock's holder, and the end of stdin stops the clients.
+lines, and the end of stdin stops the clients. A line of stdin has a time of the monotonic clock, and asks to kill the
+worker that held the lock then. The answer is a line with its name as `killed`, which is empty if there was none.
 """
 
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import signal
 import sys
@@ -106,12 +108,20 @@ def _obey_stdin(watcher: Watcher) -> None:
     loop = asyncio.get_running_loop()
     descriptor = sys.stdin.fileno()
 
+    unfinished_line = b""
+
     def read() -> None:
-        if os.read(descriptor, STDIN_BYTES):
-            watcher.holders.kill_holder()
-        else:
+        nonlocal unfinished_line
+        if not (received := os.read(descriptor, STDIN_BYTES)):
             loop.remove_reader(descriptor)
             watcher.stopping.set()
+        *lines, unfinished_line = (unfinished_line + received).split(b"\n")
+        for line in lines:
+            # A dashboard of 0.11.0, which may still run after an upgrade, sends an empty line.
+            asked_s_ago = (time.monotonic_ns() - int(line)) / 1e9 if line else 0.0
+            killed = watcher.holders.kill_holder(asked_s_ago)
+            with suppress(OSError):  # The display notices that the dashboard has gone.
+                print(json.dumps({"killed": killed}), flush=True)
 
     loop.add_reader(descriptor, read)
 

@@ -10,6 +10,7 @@ import asyncio
 import itertools
 from collections import deque
 from collections.abc import Callable
+from typing import NamedTuple
 
 from tenfold.chaos.base.report.markup import format_duration
 from tenfold.chaos.selftest.history import LockFacts, Operation
@@ -17,6 +18,7 @@ from tenfold.chaos.watch.figures import LOCK, LockFigures, Tone
 from tenfold.chaos.watch.journal import Journal
 from tenfold.chaos.watch.lane import wait_for
 from tenfold.chaos.watch.lock_check import KILLED, POLL, POLLS_OF_DEAD_HOLDER_MAX, find_conflict
+from tenfold.chaos.watch.refusals import Refusals
 from tenfold.chaos.watch.totals import HOLD
 from tenfold.client.client import Client
 from tenfold.client.core.tasks import cancel_and_wait
@@ -37,12 +39,28 @@ JUDGED_AFTER_NS = 3_000_000_000
 """A handover is judged once the observer must have noticed a clock fault that would excuse it."""
 
 
+class _Turn(NamedTuple):
+    """A worker's time with the lock."""
+
+    hold: Operation
+    held: Held
+    killed: asyncio.Event
+
+
 class Holders:
     """Uses the lock `name`, which is in `shard`."""
 
     def __init__(
-        self, client: Client, journal: Journal, name: str, shard: int, announce: Callable[[str, Tone], None]
+        self,
+        client: Client,
+        journal: Journal,
+        name: str,
+        shard: int,
+        announce: Callable[[str, Tone], None],
+        refusals: Refusals,
     ) -> None:
+        self.has_had_holder = asyncio.Event()
+        self._refusals = refusals
         self._lock = client.lock
         self._journal = journal
         self._counts = journal.meter.services[LOCK]
@@ -50,7 +68,7 @@ class Holders:
         self._shard = shard
         self._announce = announce
         self._numbers = itertools.count(1)
-        self._kill_wanted = asyncio.Event()
+        self._turn: _Turn | None = None
         self._unjudged = deque[Operation]()  # the last judged hold, and those after it
         self._dead: Operation | None = None  # the hold of a killed worker, until the next grant
         self._polls_of_dead: list[Operation] = []
@@ -58,15 +76,24 @@ class Holders:
         self._holder: Holder | None = None
         self._polled_ns = 0
 
-    def kill_holder(self) -> None:
-        """Kill the worker that holds the lock, or else the next one that gets it."""
-        if self._dead is None:
-            self._kill_wanted.set()
+    def kill_holder(self, asked_s_ago: float = 0.0) -> str:
+        """Kill the worker that has held the lock since the kill was asked for, and return its name.
+
+        If there is none, this returns "" and has no effect, also not on a later holder.
+        """
+        if self._turn is None:
+            return ""
+        hold, held, killed = self._turn
+        is_later = hold.invoked_ns > self._journal.now_ns() - round(asked_s_ago * 1e9)
+        if is_later or killed.is_set() or not held.remaining_s:
+            return ""
+        killed.set()
+        return str(hold.value)
 
     async def run(self, stopping: asyncio.Event) -> None:
         workers = [asyncio.create_task(self._work(), name="lock worker") for _ in range(WORKERS)]
         try:
-            while not await wait_for(stopping, POLL_S):
+            while not await wait_for(stopping, POLL_S) and LOCK not in self._refusals:
                 await self._poll()
                 self._judge_handovers(self._journal.now_ns() - JUDGED_AFTER_NS)
                 for worker in workers:
@@ -75,6 +102,8 @@ class Holders:
         finally:
             await cancel_and_wait(workers)
             self._judge_handovers(self._journal.now_ns())
+            if LOCK in self._refusals:
+                self._journal.meter.give_up(LOCK, self._shard)
 
     # -- the workers ---------------------------------------------------------------------------------------------------
 
@@ -83,7 +112,8 @@ class Holders:
         while True:
             try:
                 held = await self._lock.acquire(self._name, ttl=TTL_S, wait="forever", how=LockOptions(owner=worker))
-            except TenfoldError:  # The polls show the same outage.
+            except TenfoldError as error:  # The polls show the same outage.
+                self._refusals.note(LOCK, error)
                 await asyncio.sleep(RETRY_S)
                 continue
             if not held.remaining_s:  # This process stalled, and another worker may have had its turn meanwhile.
@@ -97,16 +127,21 @@ class Holders:
         hold.lock_reply = LockFacts(token=held.token)
         self._counts.acknowledged += 1
         self._note_grant(hold)
+        turn = self._turn = _Turn(hold, held, asyncio.Event())
+        self.has_had_holder.set()
         try:
-            await self._rely_on(held, hold)
+            await self._rely_on(turn)
         except asyncio.CancelledError:
             hold.lock_reply.until_ns = min(hold.lock_reply.until_ns, self._journal.now_ns())
             held.release_in_background()
             raise
         finally:
+            if self._turn is turn:  # After a lost lease, the other worker may already have the lock.
+                self._turn = None
             self._journal.end(hold, "ok")
             self._journal.file(hold)
-        if hold.error == KILLED:
+        if turn.killed.is_set():
+            hold.error = KILLED
             held.abandon()
             self._dead = hold
             self._announce(f"{worker} was killed while it held the lock with token {held.token}.", Tone.WARNING)
@@ -121,20 +156,18 @@ class Holders:
                 self._announce(f"{worker} could not renew its lease in time, and gave up the lock.", Tone.WARNING)
         return hold.error == KILLED
 
-    async def _rely_on(self, held: Held, hold: Operation) -> None:
+    async def _rely_on(self, turn: _Turn) -> None:
         """Follow the lease until the turn is over, the lock is lost or the worker is killed."""
+        hold, held, killed = turn
         turn_ends_ns = hold.invoked_ns + round(TURN_S * 1e9)
         while True:
             now_ns = self._journal.now_ns()  # It is read first, so that a stall in between cannot extend the lease.
             if not (remaining_s := held.remaining_s):
                 return
             hold.lock_reply.until_ns = now_ns + int(remaining_s * 1e9)
-            if self._kill_wanted.is_set():
-                self._kill_wanted.clear()
-                hold.error = KILLED
-            if hold.error == KILLED or now_ns >= turn_ends_ns:
+            if killed.is_set() or now_ns >= turn_ends_ns:
                 return
-            await wait_for(self._kill_wanted, LEASE_SAMPLED_EVERY_S)
+            await wait_for(killed, LEASE_SAMPLED_EVERY_S)
 
     def _note_grant(self, hold: Operation) -> None:
         self._unjudged.append(hold)
@@ -167,7 +200,7 @@ class Holders:
             self._polled_ns = self._journal.now_ns()
             poll.lock_reply = LockFacts(token=self._holder.token if self._holder else 0)
 
-        await self._journal.send(poll, request())
+        self._refusals.note(LOCK, await self._journal.send(poll, request()))
         self._journal.file(poll)
         is_of_dead = self._dead is not None and poll.lock_reply.token == self._dead.lock_reply.token
         if self._dead and is_of_dead and len(self._polls_of_dead) <= POLLS_OF_DEAD_HOLDER_MAX + 1:
@@ -176,10 +209,11 @@ class Holders:
                 self._journal.pin(self._dead, *self._polls_of_dead)
 
     def figures(self) -> LockFigures:
-        is_readable = self._polled_ns and not self._journal.meter.is_stalled(LOCK, self._shard)
+        is_refused = LOCK in self._refusals
+        is_readable = self._polled_ns and not is_refused and not self._journal.meter.is_stalled(LOCK, self._shard)
         holder = self._holder if is_readable else None
         if holder is None:
-            state = "free" if is_readable else f"waiting for shard {self._shard}"
+            state = "left out" if is_refused else "free" if is_readable else f"waiting for shard {self._shard}"
             return LockFigures(f'lock "{SHOWN_NAME}": {state}', "", 0, False, 0.0, TTL_S, self._last_expiry)
         left_s = max(0.0, holder.remaining_ms / 1000 - (self._journal.now_ns() - self._polled_ns) / 1e9)
         is_dead = self._dead is not None and holder.token == self._dead.lock_reply.token

@@ -29,6 +29,7 @@ from tenfold.chaos.selftest.history import (
     make_header,
 )
 from tenfold.chaos.watch.meter import Meter
+from tenfold.chaos.watch.refusals import REFUSED
 from tenfold.chaos.watch.totals import GET, Totals, count_totals
 from tenfold.cluster.errors import TenfoldError
 
@@ -120,6 +121,9 @@ class Journal:
         except TenfoldError as error:
             operation.error = error.code.name
             self.end(operation, "fail" if error.definite else "info")
+            if isinstance(error, REFUSED) and operation.shard is not None:  # It says nothing about the shard.
+                self.meter.give_up(operation.workload, operation.shard)
+                operation.shard = None
             return error
         else:
             self.end(operation, "ok")

@@ -17,9 +17,10 @@ from typing import NamedTuple
 from tenfold.chaos.selftest.history import Operation
 from tenfold.chaos.selftest.workloads.generic.register import PAUSE_JITTER_RANGE
 from tenfold.chaos.watch.journal import Journal
+from tenfold.chaos.watch.refusals import Refusals
 from tenfold.chaos.watch.stores import Item, Store, Unsuitable, read_if_exists
 from tenfold.chaos.watch.totals import GET, PUT
-from tenfold.cluster.errors import NotFound
+from tenfold.cluster.errors import NotFound, TenfoldError
 
 KEPT_ITEMS = 32
 REMOVED_AT_ONCE = 8
@@ -44,6 +45,7 @@ class LaneContext(NamedTuple):
     confirm_absence: Callable[[], Awaitable[None]]
     """Raises TenfoldError unless a read that has just found nothing proves a loss."""
     announce: Callable[[str], None]
+    refusals: Refusals
 
 
 class _Written(NamedTuple):
@@ -59,6 +61,7 @@ class Lane:
     ) -> None:
         self.service = service
         self.forgotten = 0
+        self.has_written = False
         self.has_warmed_up = asyncio.Event()
         self._context = context
         self._journal = context.journal
@@ -87,7 +90,10 @@ class Lane:
         try:
             pause_s = self._rng.uniform(0, min(self._pause_s, FIRST_PAUSE_S_MAX))
             while not await wait_for(self._context.stopping, pause_s):
-                await self._step()
+                if self.service in self._context.refusals:
+                    self._journal.meter.give_up(self.service, self._shard)
+                else:
+                    await self._step()
                 self.has_warmed_up.set()
                 pause_s = self._pause_s * self._rng.uniform(*PAUSE_JITTER_RANGE)
             if not self._may_forget:
@@ -120,7 +126,7 @@ class Lane:
         self._items = self._items or self._store.items()
         item = next(self._items)
         write = self._begin(REMEMBER if self._may_forget else PUT, item, value=item.name)
-        error = await self._journal.send(write, self._store.write(item))
+        error = await self._send(write, self._store.write(item))
         if error is None:
             write.version = 1
             self._counts.acknowledged += not self._may_forget
@@ -129,6 +135,7 @@ class Lane:
         if write.type == "fail":
             self._file(write)
         else:
+            self.has_written = True
             self._kept.append(_Written(item, write))
 
     async def _read(self, written: _Written, *, is_final: bool) -> bool:
@@ -144,7 +151,7 @@ class Lane:
             read.value = value
             read.version = 0 if value is None else 1
 
-        self._is_unreadable = await self._journal.send(read, request()) is not None
+        self._is_unreadable = await self._send(read, request()) is not None
         is_as_written = read.value == item.name or (read.value is None and write.type != "ok")
         if self._is_unreadable or (is_as_written and not is_final):
             self._file(read)
@@ -197,10 +204,15 @@ class Lane:
                 operation.shard = None
         self._journal.file(*operations)
 
+    async def _send(self, operation: Operation, request: Awaitable[None]) -> TenfoldError | None:
+        error = await self._journal.send(operation, request)
+        self._context.refusals.note(self.service, error)
+        return error
+
     async def _send_and_file(self, f: str, item: Item | None, request: Awaitable[None]) -> bool:
         """Send a request that no checker needs, and return whether it succeeded. Without an item, it has no shard."""
         operation = self._begin(f, item) if item else self._journal.begin(self.service, f, self.service, None)
-        error = await self._journal.send(operation, request)
+        error = await self._send(operation, request)
         self._file(operation)
         return error is None
 

@@ -7,6 +7,9 @@ record only on one of two kinds of evidence:
 * Otherwise, the other's *lease*, a key with a TTL, has expired. That watcher may only be paused, so it is first fenced
   off: its record is marked with a compare-and-set. A watcher that misses a write reads its record before it calls that
   a loss, and stops if it finds the mark.
+
+A watcher whose credential lacks rights removes what it may. It leaves another's record, unless all data is known to be
+gone, so that a watcher with more rights can finish the removal.
 """
 
 from __future__ import annotations
@@ -14,19 +17,25 @@ from __future__ import annotations
 import asyncio
 import os
 import re
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from enum import StrEnum
+from itertools import count
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 
+from tenfold.chaos.watch.figures import LOCK, TITLES
 from tenfold.chaos.watch.stores import DURABLE_DATABASE, MEMORY_DATABASE, delete_keys
 from tenfold.client.client import Client
-from tenfold.cluster.errors import Code, NotFound, TenfoldError, VersionMismatch
+from tenfold.cluster.errors import Code, NotFound, PermissionDenied, TenfoldError, VersionMismatch
 
 ROOT = "tenfold-watch"
 RECORDS = f"{ROOT}/records/"
 RECORD_KEY = re.compile(rf"{RECORDS}\{{([0-9a-f]{{8}})\}}".encode())
+CONTAINERS = 3
+"""How many queues, topics and buckets there are, each in another shard. Only the keys use every shard."""
 LEASE_S = 60.0
 MARK_LIFETIME_S = 30 * 86_400.0
 """How long a fenced watcher can still learn why its data is gone."""
@@ -46,6 +55,16 @@ class Names:
         self.lock = f"{self.keys}/demo"
         self.containers = f"{ROOT}-{watcher_id}-"
         """The prefix of its queues, topics and buckets."""
+
+    def choose_containers(self, service: str, shard_of: Callable[[str], int], shards: int) -> dict[int, str]:
+        """Return the names of its queues, topics or buckets, by their shards."""
+        by_shard: dict[int, str] = {}
+        for number in count(1):
+            if len(by_shard) == min(CONTAINERS, shards):
+                break
+            name = f"{self.containers}{service}-{number}"
+            by_shard.setdefault(shard_of(name), name)
+        return by_shard
 
 
 class ProcessId(msgspec.Struct, frozen=True):
@@ -96,6 +115,13 @@ def _decode_record(value: bytes) -> Record | None:
         return None
 
 
+class Removal(NamedTuple):
+    """How many watchers' data was removed. `refusal` names a missing right if that of others may be left."""
+
+    watchers: int
+    refusal: str
+
+
 class Ownership:
     """The record and the lease of this watcher. Every method may raise TenfoldError."""
 
@@ -124,19 +150,24 @@ class Ownership:
         self.is_fenced |= record is not None and record.state is not State.RUNNING
         return entry is not None
 
-    async def remove_own(self) -> None:
-        await _remove_data(self._client, self._names)
+    async def remove_own(self, services: Collection[str]) -> None:
+        """Remove this watcher's data from the services that it has used, and then its record."""
+        await _remove_data(self._client, self._names, services)
         await self._client.kv.delete(self._names.record)
 
-    async def remove_abandoned(self) -> int:
-        """Remove the data of the watchers that are gone, and return their number."""
-        removed = 0
+    async def remove_abandoned(self) -> Removal:
+        """Remove the data of the watchers that are gone."""
+        removed, refusal = 0, ""
         for entry in [entry async for entry in self._client.kv.scan(prefix=RECORDS)]:
             match, record = RECORD_KEY.fullmatch(entry.key), _decode_record(entry.value)
             if match and record and match[1].decode() != self._names.id:
-                with suppress(VersionMismatch):  # A third watcher is removing it, or it has ended by itself.
+                try:
                     removed += await self._remove_if_gone(Names(match[1].decode()), record, entry.version)
-        return removed
+                except VersionMismatch:  # A third watcher is removing it, or it has ended by itself.
+                    continue
+                except PermissionDenied as error:
+                    refusal = error.message
+        return Removal(removed, refusal)
 
     async def _remove_if_gone(self, names: Names, record: Record, version: int) -> bool:
         kv = self._client.kv
@@ -156,12 +187,20 @@ class Ownership:
         return True
 
 
-async def _remove_data(client: Client, names: Names) -> None:
+async def _remove_data(client: Client, names: Names, services: Collection[str] = TITLES) -> None:
     """Remove all that a watcher has stored except its record. If a service fails, the others are still tried."""
-    removals = (_remove_keys, _remove_queues, _remove_topics, _remove_buckets, _remove_cached, _release_lock)
-    for outcome in await asyncio.gather(*(remove(client, names) for remove in removals), return_exceptions=True):
-        if isinstance(outcome, BaseException):
-            raise outcome
+    removals = {
+        "kv": _remove_keys,
+        "queue": _remove_queues,
+        "stream": _remove_topics,
+        "blob": _remove_buckets,
+        "cache": _remove_cached,
+        LOCK: _release_lock,
+    }
+    attempts = (remove(client, names) for service, remove in removals.items() if service in services)
+    errors = [outcome for outcome in await asyncio.gather(*attempts, return_exceptions=True) if outcome is not None]
+    if errors:  # Any other error goes before a refusal, because a later attempt could then remove more.
+        raise min(errors, key=lambda error: isinstance(error, PermissionDenied))
 
 
 async def _remove_keys(client: Client, names: Names) -> None:
@@ -184,17 +223,28 @@ async def _remove_topics(client: Client, names: Names) -> None:
 
 
 async def _remove_buckets(client: Client, names: Names) -> None:
-    for bucket in await client.blob.buckets():
-        if bucket.name.startswith(names.containers):
-            with suppress(NotFound):
-                await client.blob.delete(bucket.name, [entry.key async for entry in client.blob.scan(bucket.name)])
-                await client.blob.drop(bucket.name)
+    try:
+        buckets = [bucket.name for bucket in await client.blob.buckets() if bucket.name.startswith(names.containers)]
+    except PermissionDenied:  # Unlike those of queues and topics, this listing needs a right on all names.
+        buckets = list(names.choose_containers("blob", client.blob.shard_of, client._context.router.shards).values())
+    for bucket in buckets:
+        with suppress(NotFound):
+            await client.blob.delete(bucket, [entry.key async for entry in client.blob.scan(bucket)])
+            await client.blob.drop(bucket)
 
 
 async def _remove_cached(client: Client, names: Names) -> None:
     for database in (DURABLE_DATABASE, MEMORY_DATABASE):
-        await client.cache.invalidate(db=database, prefix=f"{names.keys}/")
+        try:
+            await client.cache.invalidate(db=database, prefix=f"{names.keys}/")
+        except PermissionDenied:  # That needs the admin right, whereas whoever may write a key may also delete it.
+            keys = await client.cache.run("KEYS", f"{names.keys}/*", db=database)
+            assert isinstance(keys, list)
+            for key in keys:
+                assert isinstance(key, bytes)
+                await client.cache.delete(key, db=database)
 
 
 async def _release_lock(client: Client, names: Names) -> None:
-    await client.lock.force_release(names.lock)
+    with suppress(PermissionDenied):  # Without the admin right, the lock comes free when its short lease expires.
+        await client.lock.force_release(names.lock)

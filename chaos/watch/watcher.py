@@ -8,19 +8,19 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from itertools import count
 from pathlib import Path
 from random import Random, SystemRandom
 from typing import NamedTuple
 
 from tenfold.chaos.base.report.markup import format_count, format_duration
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
-from tenfold.chaos.watch.figures import TITLES, Figures, Notice, Tone
+from tenfold.chaos.watch.figures import LOCK, TITLES, Figures, Notice, Tone
 from tenfold.chaos.watch.holders import Holders
 from tenfold.chaos.watch.journal import Journal
 from tenfold.chaos.watch.lane import Lane, LaneContext, wait_for
 from tenfold.chaos.watch.observer import Observer
 from tenfold.chaos.watch.ownership import Names, Ownership, ProcessId
+from tenfold.chaos.watch.refusals import Refusals
 from tenfold.chaos.watch.stores import (
     DURABLE_DATABASE,
     MEMORY_DATABASE,
@@ -39,8 +39,6 @@ DEADLINE_S = 5.0
 """The deadline that the watcher's client should have. It outlasts an election, and bounds the wait at the end."""
 KEY_WRITES_PER_S = 20
 KEY_PAUSE_S_MIN = 0.25
-CONTAINERS = 3
-"""How many queues, topics and buckets there are, each in another shard. Only the keys use every shard."""
 CONTAINER_PAUSE_S = 0.8
 CACHE_PAUSE_S = 0.4
 TICK_S = 0.25
@@ -86,6 +84,7 @@ class Watcher:
         self._environment = environment
         self._notices = deque[Notice](maxlen=NOTICES_MAX)
         self._journal = Journal(environment.clock)
+        self._refusals = Refusals(self._announce)
         self.observer = Observer(client, self._journal, self._announce)
         self._first_nodes = list(self._router.placement.addresses)
         self._lanes: list[Lane] = []
@@ -110,7 +109,7 @@ class Watcher:
         self._ownership = Ownership(self._client, self.names, process)
         await self._ownership.renew()
         lock = self.names.lock
-        self.holders = Holders(self._client, self._journal, lock, self._shard_of(lock), self._announce)
+        self.holders = Holders(self._client, self._journal, lock, self._shard_of(lock), self._announce, self._refusals)
         self._lanes = list(self._create_lanes())
 
     def _shard_of(self, name: str) -> int:
@@ -123,7 +122,9 @@ class Watcher:
 
     def _create_lanes(self) -> Iterator[Lane]:
         client, names, shards = self._client, self.names, self._router.shards
-        context = LaneContext(self._journal, self.stopping, self._ownership.require_unfenced, self._announce)
+        context = LaneContext(
+            self._journal, self.stopping, self._ownership.require_unfenced, self._announce, self._refusals
+        )
         rng = Random(names.id)
         key_pause_s = max(KEY_PAUSE_S_MIN, shards / KEY_WRITES_PER_S)
         for shard in range(1, shards + 1):
@@ -134,7 +135,7 @@ class Watcher:
             ("blob", BlobStore, client.blob.shard_of),
         ]
         for service, create_store, shard_of in kinds:
-            for shard, name in _name_in_distinct_shards(f"{names.containers}{service}-", shard_of, shards).items():
+            for shard, name in names.choose_containers(service, shard_of, shards).items():
                 yield Lane(context, service, create_store(client, name, shard), CONTAINER_PAUSE_S, rng)
         for database in (DURABLE_DATABASE, MEMORY_DATABASE):
             store = CacheStore(client, names.keys, database, shards)
@@ -210,7 +211,9 @@ class Watcher:
     async def _keep_killing_holders(self) -> None:
         pause_s = FIRST_KILL_S
         while not await wait_for(self.stopping, pause_s):
-            self.holders.kill_holder()
+            await self.holders.has_had_holder.wait()  # The workers may be slow to start.
+            if not self.holders.kill_holder() and not self.stopping.is_set() and LOCK not in self._refusals:
+                self._announce("No worker holds the lock, so none was killed.")
             pause_s = KILL_EVERY_S
 
     async def _remove_abandoned_soon(self) -> None:
@@ -219,8 +222,11 @@ class Watcher:
 
     async def _try_removing_abandoned(self) -> bool:
         with suppress(TenfoldError):  # It needs every shard.
-            if removed := await self._ownership.remove_abandoned():
+            removed, refusal = await self._ownership.remove_abandoned()
+            if removed:
                 self._announce(f"Removed the data that {format_count(removed, 'earlier watcher')} had left.")
+            if refusal:
+                self._announce(f"An earlier watcher may have left data that this one cannot remove: {refusal}.")
             self._has_removed_abandoned = True
         return self._has_removed_abandoned
 
@@ -251,19 +257,16 @@ class Watcher:
             "shards": placement.shards,
             "election_timeout_s": placement.topology.election_timeout_s,
         }
-        self._journal.write(path, int(self.names.id, 16), cluster, [FENCED] if self._ownership.is_fenced else [])
+        unchecked = [FENCED] if self._ownership.is_fenced else []
+        self._journal.write(path, int(self.names.id, 16), cluster, [*unchecked, *self._refusals.describe()])
+
+    def _used_services(self) -> set[str]:
+        """Return the services that may have data of this watcher. Its lease is a key."""
+        unrefused = (service for service in TITLES if service not in self._refusals)
+        return {"kv", *unrefused, *(lane.service for lane in self._lanes if lane.has_written)}
 
     async def remove_data(self) -> None:
         """Remove what this watcher has stored. Raises TenfoldError if some of it is left for the next one."""
-        await self._ownership.remove_own()
+        await self._ownership.remove_own(self._used_services())
         if not self._has_removed_abandoned:
             await self._try_removing_abandoned()
-
-
-def _name_in_distinct_shards(prefix: str, shard_of: Callable[[str], int], shards: int) -> dict[int, str]:
-    names: dict[int, str] = {}
-    for number in count(1):
-        if len(names) == min(CONTAINERS, shards):
-            break
-        names.setdefault(shard_of(f"{prefix}{number}"), f"{prefix}{number}")
-    return names

@@ -224,8 +224,8 @@ class KillHolder(Action, tag="kill-holder", frozen=True):
         return ""
 
     async def run(self, connection: Connection) -> str:
-        connection.clients.kill_holder()
-        return "Killed the holder of the lock."
+        worker = await connection.clients.kill_holder()
+        return f"Killed {worker}, the holder of the lock."
 
 
 ClientsAction = StartClients | StopClients | KillHolder

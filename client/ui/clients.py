@@ -1,14 +1,16 @@
 """The clients behind the button Start clients: a child process that runs `tenfold chaos watch`.
 
 In a process of their own, the clients' waits do not include the dashboard's work. The child prints its figures as JSON
-lines (chaos/watch/figures.py), and then the result of `--json`. A line on its stdin kills the lock's holder. The end of
-its stdin stops it, so it removes its data even if the dashboard is killed.
+lines (chaos/watch/figures.py), and then the result of `--json`. A line on its stdin asks it to kill the lock's holder,
+and it answers with a line (chaos/watch_command.py). The end of its stdin stops it, so it removes its data even if the
+dashboard is killed.
 """
 
 from __future__ import annotations
 
 import asyncio
 import sys
+import time
 from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
@@ -27,6 +29,7 @@ POLL_TIMEOUT_S = 5.0
 """A poll returns after this time even without news, so that an open page is seen to be open."""
 ABANDONED_AFTER_S = 15.0
 """The clients stop once no page has polled for this long."""
+KILL_TIMEOUT_S = 5.0
 REPORT = "report.html"
 
 
@@ -53,9 +56,10 @@ class _Figures(msgspec.Struct):
 
 
 class _Line(msgspec.Struct):
-    """A line of the child's stdout. It has either figures or the result."""
+    """A line of the child's stdout. It has figures, the answer to a kill, or the result."""
 
     figures: msgspec.Raw = msgspec.Raw()
+    killed: str | None = None
     verdict: str = ""
     history: str = ""
 
@@ -96,6 +100,7 @@ class Clients:
         self._command += directory_option
         self._phase = Phase.STOPPED
         self._stdin: asyncio.StreamWriter | None = None
+        self._kills = deque[asyncio.Future[str]]()  # the unanswered ones, oldest first
         self._following: asyncio.Task[None] | None = None
         self._figures: msgspec.Raw | None = None
         self._notices = deque[msgspec.Raw](maxlen=NOTICES_MAX)
@@ -122,11 +127,24 @@ class Clients:
             if self._stdin is not None:
                 self._stdin.close()
 
-    def kill_holder(self) -> None:
-        """Raises ConditionFailed unless the clients are running."""
+    async def kill_holder(self) -> str:
+        """Kill the worker that holds the lock now, and return its name.
+
+        Raises ConditionFailed if there is none, and UnknownOutcome if the clients' process does not answer.
+        """
         if self._phase is not Phase.RUNNING or self._stdin is None:
             raise TenfoldError(Code.CONDITION_FAILED, "the clients are not running")
-        self._stdin.write(b"\n")
+        answer: asyncio.Future[str] = asyncio.get_running_loop().create_future()
+        self._kills.append(answer)
+        self._stdin.write(b"%d\n" % time.monotonic_ns())
+        try:
+            worker = await asyncio.wait_for(asyncio.shield(answer), KILL_TIMEOUT_S)
+        except TimeoutError:
+            problem = f"the clients have not answered for {KILL_TIMEOUT_S:g} s"
+            raise TenfoldError(Code.UNKNOWN_OUTCOME, f"{problem}; they may still kill the present holder") from None
+        if not worker:
+            raise TenfoldError(Code.CONDITION_FAILED, "no worker holds the lock, so none was killed")
+        return worker
 
     async def close(self) -> None:
         """Stop the clients, and wait until they have removed their data."""
@@ -163,6 +181,8 @@ class Clients:
             if self._stdin is not None:
                 self._stdin.close()
                 self._stdin = None
+            while self._kills:
+                self._kills.popleft().set_result("")
             self._publish(Phase.STOPPED)
 
     async def _follow_child(self) -> Outcome:
@@ -190,6 +210,8 @@ class Clients:
                 line = msgspec.json.decode(encoded, type=_Line)
                 if line.figures:
                     self._accept(line.figures)
+                elif line.killed is not None:
+                    self._kills.popleft().set_result(line.killed)
             if asyncio.get_running_loop().time() > self._polled_at + ABANDONED_AFTER_S:
                 self.stop()
         return line

@@ -42,7 +42,8 @@ async def test_the_data_of_its_killed_watcher_is_removed(tmp_path):
         (lease,) = [entry.key async for entry in client.kv.scan(prefix=f"{ROOT}/leases/")]
         await client.kv.delete(lease)  # It would expire within a minute.
         assert await client.queue.list()
-        assert await Ownership(client, Names("00000000"), ProcessId("another host", 1, "1")).remove_abandoned() == 1
+        ownership = Ownership(client, Names("00000000"), ProcessId("another host", 1, "1"))
+        assert (await ownership.remove_abandoned()).watchers == 1
         keys = [entry.key.decode() async for entry in client.kv.scan()]
         assert [key for key in keys if not key.startswith(RECORDS)] == ["mine"]
         assert not [*await client.queue.list(), *await client.stream.list(), *await client.blob.buckets()]

@@ -1,16 +1,20 @@
 """`tenfold chaos watch` beside a real cluster. tests/chaos/watch has its logic, in virtual time."""
 
 import json
+import os
+import re
 import signal
+import subprocess
 import time
 from contextlib import contextmanager
 
 import pytest
 
-from tenfold import SyncClient
+from tenfold import LocalCluster, SyncClient
 from tests.client.ui.dashboard_world import RunningDashboard
 from tests.process.command import (
     LIMIT_S,
+    TENFOLD,
     read_line,
     run_failing,
     run_text,
@@ -87,6 +91,11 @@ def test_a_killed_dashboard_leaves_no_client_and_no_data(directory):
         assert dashboard.call("actions", {"action": "start-clients"})[0] == 200
         assert dashboard.call("actions", {"action": "start-clients"})[0] == 409
         dashboard.get("clients", lambda update: update["figures"] and update["figures"]["services"][0]["acknowledged"])
+        dashboard.get("clients", lambda update: update["figures"]["lock"]["holder"])
+        status, reply = dashboard.call("actions", {"action": "kill-holder"})
+        assert status == 200 and "Killed worker-" in json.dumps(reply), reply
+        no_holder = {"error": "no worker holds the lock, so none was killed"}
+        assert dashboard.call("actions", {"action": "kill-holder"}) == (409, no_holder)
         process.kill()
         wait_until(lambda: list_data(directory) == [b"mine"], "the clients' data stays")
 
@@ -98,6 +107,44 @@ def test_the_dashboard_stops_its_clients_once_no_page_polls(directory):
         dashboard.get("clients", lambda update: update["phase"] == "running")
         wait_until(lambda: list_data(directory) == [b"mine"], "the clients go on")
         assert dashboard.get("clients", lambda update: update["phase"] == "stopped")["outcome"]["verdict"] == "ok"
+
+
+def watch_with_grants(directory, out, *grants):
+    """Watch for a moment with a new credential, and return the result and the notices."""
+    with SyncClient.from_directory(directory) as client:
+        token = client.access.create(f"app-{len(client.access.list())}", *grants).token
+    login = {"TENFOLD_ADDRESS": ",".join(LocalCluster.at(directory).addresses.values()), "TENFOLD_TOKEN": token}
+    command = [*TENFOLD, "chaos", "watch", "--duration", "4s", "--json", "--out", out]
+    process = subprocess.run(command, env=os.environ | login, capture_output=True, text=True, timeout=LIMIT_S)
+    assert process.stdout and "Traceback" not in process.stderr, process.stderr
+    return json.loads(process.stdout), process.stderr
+
+
+@pytest.mark.parametrize(
+    ("grants", "left_out"),
+    [
+        ("write:kv write:lock write:cache admin:queue admin:stream admin:blob", []),
+        ("admin:all:tenfold-watch", []),
+        ("write:all", ["queues", "streams", "blobs"]),
+        ("write:kv read:lock write:cache:other", ["locks", "queues", "streams", "blobs", "cache"]),
+    ],
+)
+def test_a_named_credential_sees_no_fault_and_leaves_nothing(directory, tmp_path, grants, left_out):
+    result, notices = watch_with_grants(directory, tmp_path, *grants.split())
+    assert sorted(re.findall(r"The clients leave out the (\w+): .* lacks the right", notices)) == sorted(left_out)
+    assert (result["verdict"], result["faults"]) == ("unknown" if left_out else "ok", 0), notices
+    assert "warning" not in notices, notices
+    assert list_data(directory) == [b"mine"]
+
+
+def test_a_watcher_with_few_rights_leaves_the_rest_of_a_killed_ones_data_to_the_next(directory, tmp_path):
+    with watching(directory, tmp_path / "killed") as killed:
+        killed.kill()
+    _, notices = watch_with_grants(directory, tmp_path / "weak", "write:kv", "write:cache")
+    assert notices.count("may have left data that this one cannot remove") == 1
+    assert len([name for name in list_data(directory) if isinstance(name, bytes)]) == 2, "the record and `mine`"
+    watch_with_grants(directory, tmp_path / "strong", "admin:all")
+    assert list_data(directory) == [b"mine"]
 
 
 def test_bad_options_change_nothing(directory):

@@ -8,9 +8,10 @@ import pytest
 from tenfold.chaos.watch import journal, lane, ownership, stores
 from tenfold.chaos.watch.ownership import ProcessId
 from tenfold.chaos.watch.watcher import FENCED
-from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.faults.rule import Rule
+from tenfold.node.metrics.service import TelemetryService
 from tests.chaos.watch.watch_world import WatchWorld
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.long]
@@ -249,3 +250,88 @@ async def test_a_fault_of_stale_reads_hides_no_loss(tmp_path):
             await world.user.kv.delete(max(keys, key=lambda key: int(key.rpartition(b"/")[2])))
             check = await running.finish()
     assert (check.result.verdict, check.result.acknowledged_lost) == ("violation", 1)
+
+
+@pytest.fixture
+def refusal(monkeypatch):
+    """While this list has an error code, the nodes refuse the observer's polls with it."""
+    codes, read = [], TelemetryService.read
+
+    async def refuse_or_read(self, request, context):
+        if codes:
+            raise TenfoldError(codes[0], "not for you")
+        return await read(self, request, context)
+
+    monkeypatch.setattr(TelemetryService, "read", refuse_or_read)
+    return codes
+
+
+async def test_without_the_right_to_read_events_only_real_faults_are_recorded(tmp_path, refusal):
+    refusal.append(Code.PERMISSION_DENIED)
+    async with WatchWorld(tmp_path) as world, world.watching() as running:
+        await running.until_notice("Only a credential with admin:all may read the nodes' events")
+        await running.until_acknowledged(2)
+        world.rules = [Rule(Kind.PARTITION, ("n2",), id="cut")]
+        await running.until_notice("The fault partition n2 is in force.")
+        world.rules = []
+        await world.crash("n1")
+        await running.until_notice("n1 is down")
+        await world.start("n1")
+        await running.until_notice("n1 has restarted")
+        check = await running.finish()
+    assert (check.result.verdict, check.result.faults) == ("ok", 2)
+
+
+async def test_nodes_that_refuse_every_poll_have_no_fault_and_keep_their_leaders(tmp_path, refusal):
+    async with WatchWorld(tmp_path) as world, world.watching() as running:
+        await running.until_acknowledged(2)
+        refusal.append(Code.UNAUTHENTICATED)
+        await running.until_notice("cannot be read: not for you")
+        assert running.watcher.observer.explain(1) == "no answer yet"
+        await running.until_acknowledged(2)
+        refusal.clear()
+        await running.until_acknowledged(2)
+        check = await running.finish()
+    assert (check.result.verdict, check.result.faults) == ("ok", 0)
+    assert all(period.node for period in running.watcher.observer.timeline.leaderships[1][1:])
+
+
+async def test_a_refused_service_is_left_out_and_is_no_outage(tmp_path, monkeypatch):
+    async def refuse(*_):
+        raise TenfoldError(Code.PERMISSION_DENIED, "no right")
+
+    async with WatchWorld(tmp_path, nodes=1) as world, world.watching() as running:
+        await running.until_acknowledged(2)
+        monkeypatch.setattr(stores.QueueStore, "write", refuse)
+        await running.until_notice("The clients leave out the queues: no right.")
+        await world.advance_time(5)
+        assert not running.look().stalled and running.rows()["queues"].failed <= 2
+        check = await running.finish()
+        await running.watcher.remove_data()
+        assert await world.list_data() == []
+    assert (check.result.verdict, check.undecided) == ("unknown", ["queue: its clients were refused: no right"])
+    assert check.result.max_unavailable_ms < 1000
+
+
+async def test_a_kill_hits_only_the_worker_that_holds_the_lock_when_it_is_asked_for(tmp_path):
+    async with WatchWorld(tmp_path, nodes=1) as world, world.watching() as running:
+        holders = running.watcher.holders
+        assert holders.kill_holder() == "", "nobody has the lock yet"
+        first = (await running.until(lambda figures: figures.lock.holder, "a holder")).lock.holder
+        assert holders.kill_holder(asked_s_ago=60) == "", "this worker came later"
+        assert [holders.kill_holder(), holders.kill_holder()] == [first, ""]
+        await running.until_notice("The lock came free")
+        await world.advance_time(10)
+        running.look()
+        assert not [notice for notice in running.notices if "was killed" in notice]
+
+
+async def test_a_scheduled_kill_that_finds_no_holder_says_so_and_is_not_made_up_for(tmp_path):
+    async with WatchWorld(tmp_path, nodes=1) as world, world.watching(kills_holders=True) as running:
+        await running.until_notice("The lock came free")
+        await world.crash("n1")
+        await running.until_notice("No worker holds the lock, so none was killed.")
+        await world.start("n1")
+        await running.until(lambda figures: figures.lock.holder, "a holder")
+        await running.until_acknowledged(4)
+        assert not [notice for notice in running.notices if "was killed" in notice]
