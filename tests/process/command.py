@@ -6,6 +6,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from contextlib import contextmanager, redirect_stderr, redirect_stdout, suppress
 from io import BufferedReader, BytesIO, TextIOWrapper
 from pathlib import Path
@@ -128,3 +129,11 @@ def cluster_pids(directory):
 def wait_until(condition, problem):
     """Poll until `condition()` is true. Fail with the message `problem` after LIMIT_S."""
     eventually(condition, LIMIT_S, problem)
+
+
+def read_until(process, text):
+    """Read up to a line with this text. The process may keep printing others, so the whole wait has a limit."""
+    deadline_s, printed = time.monotonic() + 90, ""
+    while text not in (line := read_line(process)):
+        printed += line
+        assert line and time.monotonic() < deadline_s, f"the process did not say {text!r}:\n{printed}"

@@ -5,7 +5,6 @@ import os
 import re
 import signal
 import subprocess
-import time
 from contextlib import contextmanager
 
 import pytest
@@ -16,6 +15,7 @@ from tests.process.command import (
     LIMIT_S,
     TENFOLD,
     read_line,
+    read_until,
     run_failing,
     run_text,
     running_cluster,
@@ -39,14 +39,6 @@ def watching(directory, out):
     with start_command("chaos", "watch", "--dir", directory, "--out", out) as process:
         read_until(process, "The lock came free")
         yield process
-
-
-def read_until(process, text):
-    """The watcher prints a line each second, so a missing notice would otherwise be awaited for ever."""
-    deadline_s, printed = time.monotonic() + 90, ""
-    while text not in (line := read_line(process)):
-        printed += line
-        assert line and time.monotonic() < deadline_s, f"the watcher did not say {text!r}:\n{printed}"
 
 
 def interrupt(process):

@@ -15,9 +15,8 @@ import tempfile
 from pathlib import Path
 
 from tenfold import SyncClient, SyncLocalCluster
-from tests.process.command import LIMIT_S, TENFOLD, start_command
+from tests.process.command import LIMIT_S, TENFOLD, read_until, start_command
 from tests.process.release_0_2_0.write_directory import portable
-from tests.process.test_watch import read_until
 
 SIZE = {"nodes": 3, "shards": 2}
 
