@@ -17,7 +17,7 @@ from tenfold.node.placement.cluster_map import ClusterMap
 from tenfold.proto.gen.reset_pb2 import ResetRequest
 from tests.client.cache.cache_world import BOUND, DURABLE, IN_MEMORY
 from tests.client.contract.world import ContractWorld
-from tests.node.engines.reset.test_interruptions import ResetWorld, stalled_pass
+from tests.node.engines.reset.reset_world import ResetWorld, stalled_pass
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.long]
 
