@@ -304,9 +304,9 @@ async def test_a_refused_service_is_left_out_and_is_no_outage(tmp_path, monkeypa
         await running.until_acknowledged(2)
         monkeypatch.setattr(stores.QueueStore, "write", refuse)
         await running.until_notice("The clients leave out the queues: no right.")
-        assert not running.look().stalled
         await world.advance_time(5)
-        assert not running.look().stalled and running.rows()["queues"].failed <= 2
+        figures = running.look()
+        assert not figures.stalled and not figures.last_outage and running.rows()["queues"].failed <= 2
         check = await running.finish()
         await running.watcher.remove_data()
         assert await world.list_data() == []
