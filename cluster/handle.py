@@ -13,7 +13,13 @@ from tenfold.cluster.faults.controller import Faults
 from tenfold.cluster.faults.handles import Handle, Injection, RuleHandle
 from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.local.launcher import Condition, poll_until
-from tenfold.cluster.local.lost_shards import LostShard, describe_lost_shards, find_lost_shards
+from tenfold.cluster.local.lost_shards import (
+    LostShard,
+    describe_disagreements,
+    explain_lost_shards,
+    find_disagreements,
+    find_lost_shards,
+)
 from tenfold.cluster.local.node_client import TIMEOUT_S as STATUS_TIMEOUT_S
 from tenfold.cluster.local.node_client import current_leaders
 from tenfold.cluster.local.placement import PlacementOperations
@@ -293,12 +299,13 @@ class ClusterHandle(PlacementOperations, ABC):
         shards = range(META_SHARD, self.settings.shards + 1)
         leaders: dict[int, str] = {}
         lost: list[LostShard] = []
+        statuses: list[NodeStatus] = []
         reset_obstacle = ""
         poll_s = ready_poll_s(len(self.nodes), self.settings.shards)
 
         async def is_decided() -> bool:
             """Report the progress, and return whether the cluster is ready or a shard is lost."""
-            nonlocal leaders, lost, reset_obstacle
+            nonlocal leaders, lost, reset_obstacle, statuses
             statuses = await self.status(max(STATUS_TIMEOUT_S, STATUS_TIMEOUT_POLLS * poll_s))
             leaders = current_leaders(status.reply for status in statuses if status.reply is not None)
             lost = self.lost_shards(statuses)
@@ -316,11 +323,8 @@ class ClusterHandle(PlacementOperations, ABC):
                 raise TenfoldError(Code.DEADLINE_EXCEEDED, message) from None
             raise await self._not_ready_error(leaderless, timeout_s) from None
         if lost:
-            raise TenfoldError(
-                Code.DEADLINE_EXCEEDED,
-                f"the cluster cannot heal, because {describe_lost_shards(lost)}; "
-                "run `tenfold recover` to continue with the data that is left, or restore a backup",
-            )
+            disagreements = describe_disagreements(find_disagreements(status.reply for status in statuses))
+            raise TenfoldError(Code.DEADLINE_EXCEEDED, explain_lost_shards(lost, disagreements))
         return leaders
 
     async def _not_ready_error(self, leaderless: Sequence[int], timeout_s: float) -> TenfoldError:

@@ -1,21 +1,20 @@
 """Find the shards that can never have a leader again, so that nothing waits for them.
 
 A quarantined replica never votes again, and only a leader can replace it. A shard is therefore *lost* once no intact
-replica has a majority of intact voters. It is also *destroyed* if no replica is left that has its log. Both are decided
-from the replicas' own reports, because the shard map may be lost too, and only if every node responds.
+replica has a majority of intact voters that share its history. It is also *destroyed* if no replica is left that has
+its log. Both are decided from the replicas' own reports, because the shard map may be lost too, and only if every node
+responds.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
+from tenfold.cluster.grouping import group_by_key
+from tenfold.cluster.local.shard_survey import LOG_MISSING, Disagreement, ShardSurvey, describe_running_replica
 from tenfold.cluster.types import META_SHARD
 from tenfold.proto.gen import node_pb2
-
-LOG_MISSING = "its log is missing"
-"""The reason for quarantining a replica that a node may have held before, but has no log of."""
 
 
 class LostShard(NamedTuple):
@@ -30,25 +29,39 @@ def find_lost_shards(replies: Sequence[node_pb2.StatusReply | None], data_shards
         return []
     # Until such a node has reached the metadata leader, it does not know which replicas it had.
     has_wiped_node = any(status.lost for status in statuses)
-    replicas_by_shard: defaultdict[int, list[node_pb2.ReplicaStatus]] = defaultdict(list)
-    for status in statuses:
-        for replica in status.replicas:
-            replicas_by_shard[replica.shard].append(replica)
+    reports = group_by_key(
+        (replica.shard, (status.node, replica)) for status in statuses for replica in status.replicas
+    )
     lost = []
     for shard in range(META_SHARD, data_shards + 1):
-        replicas = replicas_by_shard[shard]
+        replicas = [replica for _, replica in reports.get(shard, ())]
         quarantine_reasons = {replica.quarantine for replica in replicas if replica.quarantine}
-        intact = [replica for replica in replicas if not replica.quarantine]
-        if (quarantine_reasons or has_wiped_node) and not _can_elect(intact):
-            has_log = any(replica.last_index for replica in intact) or bool(quarantine_reasons - {LOG_MISSING})
+        survey = ShardSurvey(shard, [describe_running_replica(*report) for report in reports.get(shard, ())])
+        if not survey.can_elect and (quarantine_reasons or has_wiped_node or survey.disagreement):
+            has_log = any(replica.last_index for replica in replicas) or bool(quarantine_reasons - {LOG_MISSING})
             lost.append(LostShard(shard, is_destroyed=not has_log))
     return lost
 
 
-def _can_elect(intact: Sequence[node_pb2.ReplicaStatus]) -> bool:
-    """Return whether the intact replicas are a majority of the voters that one of them knows."""
-    intact_ids = {replica.replica for replica in intact}
-    return any(2 * len(intact_ids.intersection(replica.voters)) > len(replica.voters) for replica in intact)
+def find_disagreements(replies: Iterable[node_pb2.StatusReply | None]) -> dict[int, Disagreement]:
+    """Return, by shard, the disagreements that the nodes' ordinary statuses show."""
+    copies = group_by_key(
+        (replica.shard, describe_running_replica(reply.node, replica))
+        for reply in replies
+        if reply is not None
+        for replica in reply.replicas
+    )
+    return {
+        shard: disagreement
+        for shard, replicas in sorted(copies.items())
+        if (disagreement := ShardSurvey(shard, replicas).disagreement)
+    }
+
+
+def describe_disagreements(disagreements: Mapping[int, Disagreement]) -> list[str]:
+    """Return clauses such as `the replicas of shards 2, 5 have different histories (n1 against n3)`."""
+    shards_by_text = group_by_key((str(disagreement), shard) for shard, disagreement in disagreements.items())
+    return [f"the replicas of {name_shards(shards)} have {text}" for text, shards in shards_by_text.items()]
 
 
 def describe_lost_shards(lost: Sequence[LostShard]) -> str:
@@ -59,6 +72,12 @@ def describe_lost_shards(lost: Sequence[LostShard]) -> str:
     if outvoted := [entry.shard for entry in lost if not entry.is_destroyed]:
         clauses.append(f"too few replicas of {name_shards(outvoted)} are intact to elect a leader")
     return ", and ".join(clauses)
+
+
+def explain_lost_shards(lost: Sequence[LostShard], details: Sequence[str] = ()) -> str:
+    """Say that the cluster cannot heal, why, and what to do."""
+    advice = "run `tenfold recover` to continue with the data that is left, or restore a backup"
+    return "; ".join([f"the cluster cannot heal, because {describe_lost_shards(lost)}", *details, advice])
 
 
 def name_shards(shards: Iterable[int]) -> str:

@@ -15,6 +15,7 @@ from tenfold.cluster.wire.channel import dial as dial_grpc
 from tenfold.proto.gen import meta_pb2, node_pb2
 
 TIMEOUT_S = 1.0
+DIGEST_TIMEOUT_S = 120.0
 
 
 class NodeClient:
@@ -43,6 +44,15 @@ class NodeClient:
         except (ChannelBroken, TimeoutError, TenfoldError):
             return None
         return reply
+
+    async def add_digests(self, address: str, reply: node_pb2.StatusReply) -> node_pb2.StatusReply:
+        """Ask the node that sent `reply` for a status with the hashes of its data. Return `reply` if that fails."""
+        request = node_pb2.StatusRequest(digests=True)
+        try:
+            hashed: node_pb2.StatusReply = await self.call(address, "Status", request, DIGEST_TIMEOUT_S)
+        except (ChannelBroken, TimeoutError, TenfoldError):
+            return reply
+        return hashed if hashed.node == reply.node else reply
 
     async def statuses(
         self, addresses: Mapping[str, str], timeout_s: float = TIMEOUT_S

@@ -46,10 +46,18 @@ class Fingerprint(NamedTuple):
         return self.first_index != other.first_index or self.checksums[:shared] != other.checksums[:shared]
 
 
-def _decode(encoded: bytes) -> list[Fingerprint]:
+def decode(encoded: bytes) -> list[Fingerprint]:
     """Parse a sequence of records. One of another length has an unknown format, and counts as empty."""
     records = () if len(encoded) % _RECORD.size else _RECORD.iter_unpack(encoded)
     return [Fingerprint(record[0], record[1], record[3 : 3 + record[2]]) for record in records]
+
+
+def contradict(first: bytes, second: bytes) -> bool:
+    """Return whether two results of `encode_recent` contradict each other, so that their replicas refuse votes."""
+    if first == second:
+        return False
+    by_term = {fingerprint.term: fingerprint for fingerprint in decode(first)}
+    return any(theirs.term in by_term and by_term[theirs.term].contradicts(theirs) for theirs in decode(second))
 
 
 class Fingerprints:
@@ -59,7 +67,7 @@ class Fingerprints:
 
     def __init__(self, log: RaftLog, applied: bytes = b"") -> None:
         self._log = log
-        self._applied = {fingerprint.term: fingerprint for fingerprint in _decode(applied)}  # in the order of terms
+        self._applied = {fingerprint.term: fingerprint for fingerprint in decode(applied)}  # in the order of terms
         self._settled_term = 0  # Further entries of this term add nothing to its fingerprint.
 
     def note_applied(self, entry: Entry) -> bool:
@@ -93,7 +101,7 @@ class Fingerprints:
 
     def first_conflict(self, encoded: bytes) -> int:
         """Return the first term in which another replica's fingerprints contradict these, or 0 if there is none."""
-        for theirs in _decode(encoded):
+        for theirs in decode(encoded):
             ours = self._of(theirs.term, self._log.last_index)
             if ours is not None and ours.contradicts(theirs):
                 return theirs.term

@@ -219,8 +219,9 @@ async def recover(
     """Rebuild a cluster that has lost a majority of its nodes for good.
 
     Without --yes, this only shows what survives and what may be lost. With it, the nodes of a local cluster are stopped
-    and replaced by as many new ones, which have the newest surviving copy of each shard. Versions and fencing tokens
-    continue far above the old ones. If the command is interrupted, repeat it.
+    and replaced by as many new ones, which have the newest surviving copy of each shard. If copies differ, those that
+    agree outweigh the others, and both the preview and the result name them. Versions and fencing tokens continue far
+    above the old ones. If the command is interrupted, repeat it.
 
     In the directory of a stopped `tenfold serve`, that host becomes a new cluster, which empty hosts can join. The
     command first asks the other hosts, and refuses if a majority answers.
@@ -266,7 +267,7 @@ async def _recover_local(cluster: LocalCluster, output: Output, *, is_confirmed:
             preview = await preview_recovery(cluster)
         text = survey_text(preview)
         if preview.lost_objects is None:
-            text += "\nStop the nodes with `tenfold down` to see which objects are lost."
+            text += "\nStop the nodes with `tenfold down` to see which objects are lost, and to compare all copies."
         _end_with_preview(output, survey_document(preview), text)
     with _recovery_progress() as report:
         survey, previous_directory = await recover_cluster(cluster, report)

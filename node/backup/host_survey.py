@@ -7,27 +7,25 @@ asked for their status, because a cluster whose majority is alive must not be re
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from operator import attrgetter
 from pathlib import Path
 
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.local.layout import Layout
+from tenfold.cluster.local.lost_shards import describe_disagreements
 from tenfold.cluster.local.node_client import NodeClient
+from tenfold.cluster.local.shard_survey import Disagreement, ShardSurvey, replicas_of_running_node, survey_shards
 from tenfold.cluster.remote.certified_dial import certified_dial
 from tenfold.cluster.ring.shard_map import data_shards
 from tenfold.cluster.security.host_directory import NODE_FILE, TrustFiles
 from tenfold.cluster.security.succession import locate_successor
 from tenfold.node.backup import postgres
+from tenfold.node.backup.comparison import compare_copies
 from tenfold.node.backup.recover import Survey, with_lost_objects
-from tenfold.node.backup.survivors import (
-    ShardSurvey,
-    open_stopped_node,
-    read_last_map,
-    replicas_of_running_node,
-    survey_shards,
-)
+from tenfold.node.backup.survivors import open_stopped_node, read_last_map
 from tenfold.node.config import NodeConfig, check_founding_settings, read_config
 from tenfold.node.storage.identity import Identity
 from tenfold.proto.gen.meta_pb2 import ShardMap
@@ -58,7 +56,33 @@ class HostSurvey:
         """Return the copies of each shard on the survivor and on the peers that answer."""
         replicas = [replica for shard in self.own.shards for replica in shard.replicas]
         replicas += [replica for status in self.answering.values() for replica in replicas_of_running_node(status)]
-        return survey_shards(data_shards(self.shard_map), replicas)
+        return survey_shards(data_shards(self.shard_map), sorted(replicas, key=attrgetter("node")))
+
+    def disagreements(self) -> dict[int, Disagreement]:
+        """Return, by shard, the disagreements among the survivor and the peers that answer."""
+        return {shard.shard: disagreement for shard in self.with_peers() if (disagreement := shard.disagreement)}
+
+    def own_source(self, shard: int) -> str | None:
+        """Return the survivor's name if it has a copy of the shard."""
+        return self.config.node if self.own.shards[shard].replicas else None
+
+    def best_host(self) -> str:
+        """Return the host on which a recovery loses the least, among the survivor and the peers that answer.
+
+        That is the one with the fewest outvoted copies, then with the most copies, and then with the most that a local
+        cluster would keep. Every host gives the same answer.
+        """
+        outvoted: Counter[str] = Counter()
+        held: Counter[str] = Counter()
+        kept: Counter[str] = Counter()
+        for shard in self.with_peers()[1:]:
+            outvoted.update(shard.outvoted)
+            held.update(replica.node for replica in shard.replicas)
+            if shard.disagreement and shard.kept:
+                kept[shard.kept.node] += 1
+        return min(
+            [self.config.node, *self.answering], key=lambda node: (outvoted[node], -held[node], -kept[node], node)
+        )
 
     def shards_further_on_peers(self) -> list[int]:
         """Return the data shards of which a peer that answers has the only copy, or a longer log."""
@@ -79,15 +103,26 @@ class HostSurvey:
             )
 
     def require_recoverable(self) -> None:
-        """Raise ConditionFailed if a majority is alive, or if a recovery would yield nothing."""
+        """Raise ConditionFailed if a majority is alive, a peer has better copies, or a recovery would yield nothing."""
         alive = [member.node for member in self.shard_map.members if member.node not in self.silent]
         has_majority = bool(self.answering) and len(alive) > len(self.silent)
         stuck = ", ".join(str(shard.shard) for shard in self.with_peers() if not shard.has_majority)
+        disagreements = "; ".join(describe_disagreements(self.disagreements()))
+        is_outvoted = any(self.config.node in shard.outvoted for shard in self.with_peers()[1:])
+        best_host = self.best_host()
         if not stuck:
             problem = (
                 f"no recovery is needed: every shard has a majority on {', '.join(alive)}; "
                 "start the nodes that are down with `tenfold serve`, and replace a lost host with `--join`"
             )
+        elif disagreements and has_majority:
+            problem = (
+                f"a majority of the hosts answers ({', '.join(alive)}), although some shards lack one ({stuck}); "
+                f"{disagreements}; start the other hosts, or stop all of them and run this command on {best_host}, "
+                "whose copies are then kept"
+            )
+        elif is_outvoted and best_host != self.config.node:
+            problem = f"{disagreements}; stop `tenfold serve` on {best_host}, and run this command there"
         elif has_majority:
             problem = (
                 f"a majority of the hosts answers ({', '.join(alive)}), although some shards lack one ({stuck}); "
@@ -124,7 +159,30 @@ async def survey_host(directory: Path, *, is_running: bool) -> HostSurvey:
         own = Survey(shards, _postgres_nodes(directory))
     addresses = {*config.known_addresses, *(member.address for member in shard_map.members)}
     successor = await locate_successor(TrustFiles(directory).read_authority(), addresses, SUCCESSOR_TIMEOUT_S)
-    return HostSurvey(config, shard_map, own, statuses, successor)
+    survey = HostSurvey(config, shard_map, own, statuses, successor)
+    if not statuses or all(shard.has_majority for shard in survey.with_peers()):
+        return survey
+    return await _with_comparison(survey, directory, own_status)
+
+
+async def _with_comparison(survey: HostSurvey, directory: Path, own_status: StatusReply | None) -> HostSurvey:
+    """Let the running nodes hash their data, and do the same for the survivor if it is stopped."""
+    config = survey.config
+    running = [*survey.answering.values(), *([own_status] if own_status else [])]
+    client = NodeClient(certified_dial(directory))
+    try:
+        replies = await asyncio.gather(*(client.add_digests(status.address, status) for status in running))
+    finally:
+        await client.close()
+    statuses = {reply.node: reply for reply in replies}
+    own_status = statuses.pop(config.node, None)
+    survey = replace(survey, answering=statuses)
+    if own_status is not None:
+        own = replicas_of_running_node(own_status)
+    else:
+        shards = _examine_folder(survey.with_peers(), directory, config)
+        own = [replica for shard in shards for replica in shard.replicas if replica.node == config.node]
+    return replace(survey, own=replace(survey.own, shards=survey_shards(data_shards(survey.shard_map), own)))
 
 
 def read_node_config(directory: Path) -> NodeConfig:
@@ -169,8 +227,13 @@ async def ask_members(
 async def survey_folder(directory: Path, config: NodeConfig, shard_count: int) -> Survey:
     """Read the folder of a stopped node, including all of its chunk files."""
     with open_stopped_node(directory, config.cluster, config.node) as stopped:
-        survey = Survey(survey_shards(shard_count, stopped.replicas()), _postgres_nodes(directory))
+        shards = survey_shards(shard_count, stopped.replicas())
+    survey = Survey(_examine_folder(shards, directory, config), _postgres_nodes(directory))
     return await with_lost_objects(survey, Layout(directory.parent), config.cluster_id, [config.node])
+
+
+def _examine_folder(shards: list[ShardSurvey], directory: Path, config: NodeConfig) -> list[ShardSurvey]:
+    return compare_copies(shards, [config.node], lambda node: open_stopped_node(directory, config.cluster, node))
 
 
 def _postgres_nodes(directory: Path) -> list[str]:

@@ -1,7 +1,7 @@
 """Rebuilds a cluster that has permanently lost the majority of a shard's replicas.
 
-The newest surviving copy of each shard goes into a temporary backup, which is restored as a new cluster in the same
-directory. The old nodes' folders are moved aside unchanged (see installation.py).
+One surviving copy of each shard, the newest that other copies do not outvote, goes into a temporary backup. That is
+restored as a new cluster in the same directory. The old nodes' folders are moved aside unchanged (see installation.py).
 
 A `Layout` gives the paths within a cluster's directory. The new cluster is built in a temporary *staging* directory
 first. *Chunk files* hold the data of large objects, outside the shards, and *master keys* encrypt the objects' keys.
@@ -9,8 +9,9 @@ first. *Chunk files* hold the data of large objects, outside the shards, and *ma
 
 from __future__ import annotations
 
+import asyncio
 import dataclasses
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -22,15 +23,19 @@ from tenfold.cluster.blobs.redundancy import ObjectName
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.formats.chunks import CHUNKS_DIRECTORY
 from tenfold.cluster.formats.key_ring import Ring
+from tenfold.cluster.handle import NodeStatus
 from tenfold.cluster.local.cluster_file import ClusterFile, NodeEntry
 from tenfold.cluster.local.launcher import Condition
 from tenfold.cluster.local.layout import MASTER_KEYS, Layout
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.local.lock import directory_lock
 from tenfold.cluster.local.master_keys import MasterKeys
+from tenfold.cluster.local.node_client import NodeClient
+from tenfold.cluster.local.shard_survey import ShardSurvey, SurvivingReplica, replicas_of_running_node, survey_shards
 from tenfold.cluster.ports import StateDamaged, StorageFailed
 from tenfold.node.backup import postgres
 from tenfold.node.backup.chunk_files import ChunkReader
+from tenfold.node.backup.comparison import compare_copies
 from tenfold.node.backup.create import describe_cluster
 from tenfold.node.backup.file_format import (
     Manifest,
@@ -48,15 +53,7 @@ from tenfold.node.backup.installation import (
 )
 from tenfold.node.backup.inventory import Inventory
 from tenfold.node.backup.restore import ClusterBuilder, NewSize, NodeBuilder, plan_cluster
-from tenfold.node.backup.survivors import (
-    ShardSurvey,
-    StoppedNode,
-    SurvivingReplica,
-    open_stopped_node,
-    read_last_map,
-    replicas_of_running_node,
-    survey_shards,
-)
+from tenfold.node.backup.survivors import StoppedNode, open_stopped_node, read_last_map
 from tenfold.node.engines.blob.chunk_service import ChunkService
 from tenfold.node.storage.chunks import ChunkFiles
 from tenfold.node.storage.folder import RealFolder
@@ -102,12 +99,18 @@ class Survey:
             )
 
 
-async def survey_cluster(cluster: LocalCluster) -> Survey:
-    """Find out what each node holds, without stopping any. Raises Unavailable if a running node does not respond."""
+async def survey_cluster(cluster: LocalCluster, *, with_digests: bool = False) -> Survey:
+    """Find out what each node holds, without stopping any. Raises Unavailable if a running node does not respond.
+
+    `with_digests` makes the running nodes hash their data.
+    """
     layout = cluster.layout
     settings = layout.read_verified()
     replicas: list[SurvivingReplica] = []
-    for status in await cluster.status():
+    statuses = await cluster.status()
+    if with_digests:
+        statuses = await _add_digests(cluster, statuses)
+    for status in statuses:
         if status.reply is not None:
             replicas += replicas_of_running_node(status.reply)
         elif status.condition is Condition.DOWN:
@@ -119,6 +122,21 @@ async def survey_cluster(cluster: LocalCluster) -> Survey:
                 f"or end it with `tenfold kill {status.node}`",
             )
     return _summarize(layout, settings, replicas)
+
+
+async def _add_digests(cluster: LocalCluster, statuses: Sequence[NodeStatus]) -> list[NodeStatus]:
+    client = NodeClient()
+    addresses = cluster.node_addresses
+
+    async def add(status: NodeStatus) -> NodeStatus:
+        if status.reply is None:
+            return status
+        return dataclasses.replace(status, reply=await client.add_digests(addresses[status.node], status.reply))
+
+    try:
+        return await asyncio.gather(*map(add, statuses))
+    finally:
+        await client.close()
 
 
 def _survey_folders(layout: Layout) -> Survey:
@@ -150,6 +168,16 @@ def _awaits_first_start(layout: Layout, entry: NodeEntry) -> bool:
     return has_state and not layout.has_served(entry.node) and not layout.is_lost(entry)
 
 
+def _with_comparison(survey: Survey, layout: Layout, cluster_id: str, stopped: Collection[str]) -> Survey:
+    """Read the data of the stopped nodes, and add to the survey which copies differ."""
+    shards = compare_copies(
+        survey.shards,
+        stopped,
+        lambda node: open_stopped_node(layout.node_directory(node), bytes.fromhex(cluster_id), node),
+    )
+    return dataclasses.replace(survey, shards=shards)
+
+
 async def with_lost_objects(survey: Survey, layout: Layout, cluster_id: str, nodes: Sequence[str]) -> Survey:
     """Read the chunk files of these stopped nodes, and add to the survey which objects a recovery would lose."""
     inventory = Inventory()
@@ -158,7 +186,7 @@ async def with_lost_objects(survey: Survey, layout: Layout, cluster_id: str, nod
         inventory.add_database(stopped.database(shard))
 
     for node in nodes:
-        _visit_newest_shards(layout, cluster_id, node, survey, add_shard)
+        _visit_kept_shards(layout, cluster_id, node, survey, add_shard)
     reader = await _list_chunk_files(layout, nodes)
     files = {name for name in reader.holders if await reader.is_readable(name)}
     return dataclasses.replace(survey, lost_objects=inventory.lost_objects(files, _read_master_keys(layout)))
@@ -169,7 +197,11 @@ async def preview_recovery(cluster: LocalCluster) -> Survey:
     async with directory_lock(cluster.layout.lock_path):  # No node may start while its files are open here.
         survey = await survey_cluster(cluster)
         survey.require_recoverable()
-        if cluster.launcher.processes(cluster.nodes):
+        if running := cluster.launcher.processes(cluster.nodes):
+            survey = await survey_cluster(cluster, with_digests=True)
+        stopped = set(cluster.nodes).difference(running)
+        survey = _with_comparison(survey, cluster.layout, cluster.settings.cluster_id, stopped)
+        if running:
             return survey
         return await with_lost_objects(survey, cluster.layout, cluster.settings.cluster_id, cluster.nodes)
 
@@ -191,6 +223,8 @@ async def recover_cluster(cluster: LocalCluster, report: ReportProgress) -> tupl
         await cluster.launcher.stop(cluster.nodes)
         survey = _survey_folders(layout)  # Running nodes may have changed since the first survey.
         survey.require_recoverable()
+        report(0, 1, "comparing the copies")
+        survey = _with_comparison(survey, layout, cluster.settings.cluster_id, cluster.nodes)
         manifest = await _describe_stopped_cluster(cluster)
         successor = plan_cluster(manifest, NewSize())
         for entry, predecessor in zip(successor.nodes, cluster.settings.nodes, strict=True):
@@ -213,7 +247,8 @@ async def _find_completed(layout: Layout) -> tuple[Survey, Path] | None:
     if not previous.exists():
         return None
     settings = previous.read()
-    return await with_lost_objects(_survey_folders(previous), previous, settings.cluster_id, settings.names), directory
+    survey = _with_comparison(_survey_folders(previous), previous, settings.cluster_id, settings.names)
+    return await with_lost_objects(survey, previous, settings.cluster_id, settings.names), directory
 
 
 async def _describe_stopped_cluster(cluster: LocalCluster) -> Manifest:
@@ -251,10 +286,10 @@ async def back_up_survivors(
     with write_backup(path, manifest) as writer:
         for position, node in enumerate(nodes):
             report(position, len(nodes), f"reading {node}")
-            _visit_newest_shards(
+            _visit_kept_shards(
                 layout, manifest.cluster_id, node, survey, partial(StoppedNode.copy_shard, writer=writer)
             )
-        lost_shards = [surveyed.shard for surveyed in survey.data_shards if surveyed.newest is None]
+        lost_shards = [surveyed.shard for surveyed in survey.data_shards if surveyed.kept is None]
         for shard in lost_shards:
             with writer.section(ShardHeading(shard, applied_index=0, applied_term=0, time_ms=0)):
                 pass  # A section without data restores an empty shard.
@@ -266,11 +301,11 @@ async def back_up_survivors(
             postgres.copy_from_folder(layout.node_directory(node), writer)
 
 
-def _visit_newest_shards(
+def _visit_kept_shards(
     layout: Layout, cluster_id: str, node: str, survey: Survey, visit: Callable[[StoppedNode, int], None]
 ) -> None:
-    """Visit the data shards whose newest surviving copy is on `node`. If it has none, its folder is not opened."""
-    shards = [surveyed.shard for surveyed in survey.data_shards if surveyed.newest and surveyed.newest.node == node]
+    """Visit the data shards whose kept copy is on `node`. If it has none, its folder is not opened."""
+    shards = [surveyed.shard for surveyed in survey.data_shards if surveyed.kept and surveyed.kept.node == node]
     if not shards:
         return
     with open_stopped_node(layout.node_directory(node), bytes.fromhex(cluster_id), node) as stopped:

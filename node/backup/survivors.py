@@ -8,21 +8,22 @@ therefore neither votes nor serves.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager, suppress
-from dataclasses import dataclass
-from operator import attrgetter
+from dataclasses import replace
 from pathlib import Path
-from typing import NamedTuple
 
 from tenfold.cluster.limits import DEFAULT
-from tenfold.cluster.local.lost_shards import LOG_MISSING
+from tenfold.cluster.local.shard_survey import Evidence, LogPosition, SurvivingReplica
+from tenfold.cluster.pieces import run_at_once
 from tenfold.cluster.ports import ReadView
 from tenfold.cluster.raft.configuration import Configuration
+from tenfold.cluster.raft.fingerprints import Fingerprints
+from tenfold.cluster.raft.log import RaftLog
 from tenfold.cluster.raft.messages import NOBODY, Entry
+from tenfold.cluster.raft.mismatch import mismatched_index
 from tenfold.cluster.types import EntryKind
 from tenfold.node.backup.file_format import BackupWriter, ShardHeading
-from tenfold.node.backup.freeze import has_quorum
 from tenfold.node.placement import cluster_map
 from tenfold.node.replication.state_machine.applier import Applier
 from tenfold.node.replication.state_machine.interface import EffectMismatch
@@ -34,79 +35,10 @@ from tenfold.node.storage.layout import HEADERS, data_prefix, prefix_end, read_h
 from tenfold.node.storage.recovery import Recovery
 from tenfold.node.storage.replay import ShardReplay
 from tenfold.node.storage.rocks_state import STATE_DIRECTORY, RocksState
+from tenfold.node.storage.shard_log import ReplicaPosition
 from tenfold.node.storage.snapshot import PAIR
-from tenfold.node.storage.view import NodeState, ShardState, StateBatch, with_overlay
-from tenfold.proto.gen import node_pb2
+from tenfold.node.storage.view import NodeState, ShardState, StateBatch, hash_pairs, with_overlay
 from tenfold.proto.gen.meta_pb2 import ShardMap
-
-
-@dataclass(frozen=True, slots=True)
-class SurvivingReplica:
-    """A copy of a shard. One that is not `intact` is quarantined: its log can be used only up to the damage."""
-
-    node: str
-    shard: int
-    replica: int
-    """The replica's id in the shard's Raft group."""
-    last_term: int
-    last_index: int
-    configuration: Configuration
-    intact: bool
-
-
-class ShardSurvey(NamedTuple):
-    """All surviving copies of one shard."""
-
-    shard: int
-    replicas: list[SurvivingReplica]
-
-    @property
-    def newest(self) -> SurvivingReplica | None:
-        """The copy with the most up-to-date log, by Raft's election rule. None if nothing is left.
-
-        An intact copy wins a tie, because a quarantined one may list no voters for `has_majority` to count.
-        """
-        return max(self.replicas, key=attrgetter("last_term", "last_index", "intact"), default=None)
-
-    @property
-    def has_majority(self) -> bool:
-        """Whether enough intact replicas are left to elect a leader. If so, no acknowledged write is lost."""
-        newest = self.newest
-        if newest is None:
-            return False
-        intact = {replica.replica for replica in self.replicas if replica.intact}
-        return has_quorum(intact, newest.configuration.voters, newest.configuration.outgoing)
-
-
-def survey_shards(shard_count: int, replicas: Iterable[SurvivingReplica]) -> list[ShardSurvey]:
-    """Group replicas by shard. The result has the metadata shard, 0, and then the `shard_count` data shards."""
-    surveys = [ShardSurvey(shard, []) for shard in range(shard_count + 1)]
-    for replica in replicas:
-        surveys[replica.shard].replicas.append(replica)
-    return surveys
-
-
-def replicas_of_running_node(status: node_pb2.StatusReply) -> list[SurvivingReplica]:
-    """Return the replicas that a node reports, except those that have no log or know of no voters yet.
-
-    A quarantined one has the index 0, because only its files show how much is left.
-
-    The status lacks the term of a replica's last entry, so the current term stands in for it. That can make a stale
-    log look newest, so the result serves only as a preview. A recovery chooses its copies after stopping the nodes.
-    """
-    return [
-        SurvivingReplica(
-            node=status.node,
-            shard=replica.shard,
-            replica=replica.replica,
-            last_term=replica.term,
-            last_index=replica.last_index,
-            configuration=Configuration(tuple(replica.voters), outgoing=tuple(replica.outgoing)),
-            intact=not replica.quarantine,
-        )
-        for replica in status.replicas
-        if replica.voters or replica.quarantine not in ("", LOG_MISSING)
-    ]
 
 
 class StoppedNode:
@@ -116,7 +48,9 @@ class StoppedNode:
         self._node = node
         self._engine = engine
         self._headers = {shard_of(key): read_header(value, shard_of(key)) for key, value in engine.scan(*HEADERS)}
-        applied = NodeState(engine).durable_applied
+        self._disk = disk
+        self._identity = identity
+        self._applied = applied = NodeState(engine).durable_applied
         self._logs = Recovery(disk, identity, applied).run().shards
         """Each shard's log, as replayed from the node's write-ahead log."""
         self._damaged_logs = Recovery(disk, identity, applied, evidence.DIRECTORY).run().shards
@@ -146,8 +80,7 @@ class StoppedNode:
             entries = max(entries or [], self._entries_after(state, copy) or [], key=len)
         if replay.log.quarantine and entries:
             trial = self._open_state(state.shard, StateBatch())
-            with suppress(EffectMismatch):  # The damage may be in the state.
-                _apply(entries, trial)
+            _apply(entries, trial)  # The damage may be in the state.
             entries = entries[: trial.applied_index - state.applied_index]
         return None if replay.log.quarantine and not entries else entries
 
@@ -179,8 +112,21 @@ class StoppedNode:
             return None  # A learner that has received nothing.
         last_term = entries[-1].term if entries else state.applied_term
         last_index = entries[-1].index if entries else state.applied_index
+        evidence = self._collect_evidence(state, entries)
         return SurvivingReplica(
-            self._node, shard, log.replica, last_term, last_index, configuration, intact=not log.quarantine
+            self._node, shard, log.replica, last_term, last_index, configuration, not log.quarantine, evidence
+        )
+
+    def _collect_evidence(self, state: ShardState, entries: list[Entry]) -> Evidence:
+        """Return what a replica's header and log say about its content. `examine` adds what its data says."""
+        replay = self._logs.get(state.shard)
+        mismatch = mismatched_index(replay.log.quarantine) if replay is not None else 0
+        log = RaftLog(state.applied_index, state.applied_term, entries)
+        return Evidence(
+            Fingerprints(log, state.fingerprints).encode_recent(),
+            LogPosition(state.applied_index, state.applied_term),
+            fitting_index=max(state.applied_index, mismatch - 1),
+            mismatched_index=mismatch,
         )
 
     def _describe_without_log(self, state: ShardState) -> SurvivingReplica | None:
@@ -195,10 +141,49 @@ class StoppedNode:
             last_index=state.applied_index,
             configuration=Configuration(voters=()),
             intact=False,
+            evidence=self._collect_evidence(state, []),
         )
 
+    def read_logs(self, starts: Mapping[int, int]) -> dict[int, RaftLog]:
+        """Return the logs of some shards, each after its index in `starts`, or as far back as it goes."""
+        discarded = dict(self._applied)
+        for shard, index in starts.items():
+            discarded[shard] = ReplicaPosition(self._headers[shard].replica, index)
+        replays = Recovery(self._disk, self._identity, discarded).run().shards
+        return {
+            shard: RaftLog(replay.log.base_index, replay.log.base_term, replay.entries)
+            for shard, replay in replays.items()
+            if shard in starts
+        }
+
+    def examine(
+        self, replica: SurvivingReplica, positions: Collection[LogPosition], lent_log: RaftLog | None
+    ) -> SurvivingReplica:
+        """Replay a replica's log, and return the replica with the hash of its data at those `positions` that it passes.
+
+        `lent_log` is another replica's, and is replayed too if it continues this one. It does not lengthen the replica.
+        """
+        state = self._open_state(replica.shard, StateBatch())
+        entries = self._unapplied_entries(state) or []
+        if lent_log is not None and lent_log.term_at(replica.last_index) == replica.last_term:
+            end = min(lent_log.last_index, max(positions).log_index)
+            entries += map(lent_log.entry_at, range(replica.last_index + 1, end + 1))
+        digests = {
+            position: run_at_once(hash_pairs(state.pairs())).by_service
+            for position in _replay_stepwise(entries, state)
+            if position in positions
+        }
+        evidence = replace(
+            replica.evidence, digests=digests, fitting_index=max(state.applied_index, replica.evidence.fitting_index)
+        )
+        if entries and state.applied_index < entries[-1].index:
+            evidence = replace(evidence, mismatched_index=state.applied_index + 1, fitting_index=state.applied_index)
+        if state.applied_index < replica.last_index:
+            replica = replace(replica, last_index=state.applied_index, last_term=state.applied_term)
+        return replace(replica, evidence=evidence)
+
     def _replay(self, shard: int, batch: StateBatch) -> ShardState:
-        """Return a shard's state with all entries of its log applied to `batch`.
+        """Return a shard's state with all entries of its log that fit it applied to `batch`.
 
         That includes entries that this replica does not know to be committed, because the lost leader may have
         acknowledged them.
@@ -223,13 +208,22 @@ class StoppedNode:
 
 
 def _apply(entries: Iterable[Entry], state: ShardState) -> None:
-    """Apply entries to the state's batch. Raises EffectMismatch at the first one that does not fit."""
+    """Apply entries to the state's batch, up to the first one that does not fit."""
+    for _ in _replay_stepwise(entries, state):
+        pass
+
+
+def _replay_stepwise(entries: Iterable[Entry], state: ShardState) -> Iterator[LogPosition]:
+    """Do the work of `_apply`, and yield the state's position before the first entry and after each."""
+    yield LogPosition(state.applied_index, state.applied_term)
     machines = {name: service.machine() for name, service in discover_services(DEFAULT).items()}
     applier = Applier(state.shard, machines, DEFAULT)
     applier.load(state.view, state.time_ms)
-    for entry in entries:
-        applier.apply(entry, want_results=False)
-        state.set_applied(entry.index, entry.term, applier.time_ms)
+    with suppress(EffectMismatch):  # It is raised before anything is written.
+        for entry in entries:
+            applier.apply(entry, want_results=False)
+            state.set_applied(entry.index, entry.term, applier.time_ms)
+            yield LogPosition(entry.index, entry.term)
 
 
 def _encode_chunks(pairs: Iterable[tuple[bytes, bytes]]) -> Iterator[bytes]:

@@ -13,16 +13,19 @@ replica's state is its applied data.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 import structlog
 
 from tenfold.cluster.errors import Code, TenfoldError
-from tenfold.cluster.local.lost_shards import LOG_MISSING
+from tenfold.cluster.local.shard_survey import LOG_MISSING
+from tenfold.cluster.pieces import Pieces
 from tenfold.cluster.ports import DiskFull
 from tenfold.cluster.raft.configuration import Configuration
+from tenfold.cluster.raft.fingerprints import Fingerprints
+from tenfold.cluster.raft.log import RaftLog
 from tenfold.cluster.raft.messages import NOBODY, HardState
 from tenfold.cluster.ring.shard_map import FIRST_EPOCH, LEAVING
 from tenfold.cluster.telemetry.events import Category
@@ -33,7 +36,7 @@ from tenfold.node.replication.open_replica import ReplicaOpener
 from tenfold.node.replication.ready_loop import DISK_FULL_RETRY_S, ReadyLoop
 from tenfold.node.replication.replica import Replica
 from tenfold.node.storage.log import Log, RecoveredShard
-from tenfold.node.storage.view import NodeState
+from tenfold.node.storage.view import NodeState, hash_pairs
 from tenfold.proto.gen import meta_pb2, node_pb2, peer_pb2
 
 log = structlog.get_logger("shards")
@@ -304,9 +307,9 @@ class LocalShards:
             for shard, core in cores.items()
         ]
 
-    def status(self, *, digests: bool) -> list[node_pb2.ReplicaStatus]:
-        """Return the status of every local replica, ordered by shard. `digests` adds a checksum of each state."""
-        statuses = [_replica_status(replica, digests) for replica in self.replicas.values()]
+    def status(self) -> list[node_pb2.ReplicaStatus]:
+        """Return the status of every local replica, ordered by shard."""
+        statuses = [_replica_status(replica) for replica in self.replicas.values()]
         statuses += [
             node_pb2.ReplicaStatus(
                 shard=shard, replica=quarantined.replica, role="quarantined", quarantine=quarantined.reason
@@ -314,6 +317,23 @@ class LocalShards:
             for shard, quarantined in self.quarantined.items()
         ]
         return sorted(statuses, key=lambda status: status.shard)
+
+    def add_digests(self, statuses: Sequence[node_pb2.ReplicaStatus]) -> Pieces[None]:
+        """Add to a result of `status` what is needed to compare the replicas with their peers. This reads all data."""
+        for status in statuses:
+            if (replica := self.replicas.get(status.shard)) is not None:
+                status.CopyFrom(_replica_status(replica))  # It may have applied more while another was hashed.
+                state, fingerprints = replica.state, replica.core.fingerprints
+            elif (quarantined := self.quarantined.get(status.shard)) is not None:
+                state = self._opener.open_state(status.shard, quarantined.replica)
+                fingerprints = Fingerprints(RaftLog(state.applied_index, state.applied_term), state.fingerprints)
+            else:
+                continue
+            status.applied_index, status.applied_term = state.applied_index, state.applied_term
+            status.fingerprints = fingerprints.encode_recent()
+            status.digest, by_service = yield from hash_pairs(state.pairs())  # A scan does not see later writes.
+            status.service_digests.update(by_service)
+            yield
 
 
 def _assigned_replica(row: meta_pb2.Shard, node: str, local_id: int) -> meta_pb2.Replica | None:
@@ -340,8 +360,8 @@ def _is_gone(shard_map: meta_pb2.ShardMap, shard: int, node: str, local_id: int)
     return local_id < row.next_replica_id and (assigned is None or assigned.id != local_id)
 
 
-def _replica_status(replica: Replica, digests: bool) -> node_pb2.ReplicaStatus:
-    """Describe a healthy replica for the Status RPC. `digests` adds a checksum of its state."""
+def _replica_status(replica: Replica) -> node_pb2.ReplicaStatus:
+    """Describe a healthy replica for the Status RPC."""
     core = replica.core
     configuration = core.configuration
     # Only some state machines have `unusable`, which names the stores that they cannot use and the reasons.
@@ -359,7 +379,9 @@ def _replica_status(replica: Replica, digests: bool) -> node_pb2.ReplicaStatus:
         base_index=core.log.base_index,
         idle=core.quiescent,
         requests=replica.requests,
-        digest=replica.state.digest() if digests else 0,
+        applied_term=replica.state.applied_term,
+        last_term=core.log.last_term,
+        fingerprints=core.fingerprints.encode_recent() if core.leader == NOBODY else b"",
         voters=configuration.voters,
         learners=configuration.learners,
         outgoing=configuration.outgoing,

@@ -62,12 +62,6 @@ class CallContext(Protocol):
         """Return the time until the caller's deadline, or None if it has none."""
 
 
-class StatusSource(Protocol):
-    """The signature of `Node.status`."""
-
-    def __call__(self, *, digests: bool) -> node_pb2.StatusReply: ...
-
-
 def _may_take_long_to_start(subs: Sequence[node_pb2.SubRequest]) -> bool:
     """Return whether a call has much to validate, or has stale or lease reads, whose queries run as they start."""
     total_bytes = 0
@@ -102,7 +96,7 @@ class NodeService:
         admin: AdminService,
         trouble: Callable[[], str],
         lost_peers: Callable[[], list[str]],
-        status: StatusSource,
+        status: Callable[[], node_pb2.StatusReply],
         stop: Callable[[], None],
         native_hook: NativeHook,
         guard: NativeGuard,
@@ -527,7 +521,10 @@ class NodeService:
                 yield self._map.with_addresses()
 
     async def status(self, request: node_pb2.StatusRequest, context: CallContext) -> node_pb2.StatusReply:
-        return self._status(digests=request.digests)
+        reply = self._status()
+        if request.digests:
+            await self._slices.run(self._shards.add_digests(reply.replicas))
+        return reply
 
     async def stop(self, request: node_pb2.StopRequest, context: CallContext) -> node_pb2.StopReply:
         """Begin a graceful stop, and reply without waiting for it."""

@@ -404,6 +404,26 @@ Global___PeerProgress: _TypeAlias = PeerProgress  # noqa: Y015
 class ReplicaStatus(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class ServiceDigestsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     SHARD_FIELD_NUMBER: _builtins.int
     REPLICA_FIELD_NUMBER: _builtins.int
     ROLE_FIELD_NUMBER: _builtins.int
@@ -424,6 +444,10 @@ class ReplicaStatus(_message.Message):
     PROGRESS_FIELD_NUMBER: _builtins.int
     UNUSABLE_FIELD_NUMBER: _builtins.int
     REQUESTS_FIELD_NUMBER: _builtins.int
+    APPLIED_TERM_FIELD_NUMBER: _builtins.int
+    LAST_TERM_FIELD_NUMBER: _builtins.int
+    FINGERPRINTS_FIELD_NUMBER: _builtins.int
+    SERVICE_DIGESTS_FIELD_NUMBER: _builtins.int
     shard: _builtins.int
     replica: _builtins.int
     role: _builtins.str
@@ -447,6 +471,13 @@ class ReplicaStatus(_message.Message):
     """which part of its state is unusable, and why"""
     requests: _builtins.int
     """the reads and writes that it has received since its node started"""
+    applied_term: _builtins.int
+    """Releases up to 0.11.0 send none of the following. A quarantined replica has its applied position, its digest and its
+    fingerprints only if digests are requested.
+    """
+    last_term: _builtins.int
+    fingerprints: _builtins.bytes
+    """of its latest terms (cluster/raft/fingerprints.py), if it has no leader or digests are requested"""
     @_builtins.property
     def voters(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """this replica's current configuration"""
@@ -460,6 +491,10 @@ class ReplicaStatus(_message.Message):
     @_builtins.property
     def progress(self) -> _containers.RepeatedCompositeFieldContainer[Global___PeerProgress]:
         """at the leader"""
+
+    @_builtins.property
+    def service_digests(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """like digest, for each service's part of the state"""
 
     def __init__(
         self,
@@ -484,10 +519,14 @@ class ReplicaStatus(_message.Message):
         progress: _abc.Iterable[Global___PeerProgress] | None = ...,
         unusable: _builtins.str = ...,
         requests: _builtins.int = ...,
+        applied_term: _builtins.int = ...,
+        last_term: _builtins.int = ...,
+        fingerprints: _builtins.bytes = ...,
+        service_digests: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "base_index", b"base_index", "commit_index", b"commit_index", "configuration_applied", b"configuration_applied", "configuration_version", b"configuration_version", "digest", b"digest", "idle", b"idle", "last_index", b"last_index", "leader", b"leader", "learners", b"learners", "outgoing", b"outgoing", "progress", b"progress", "quarantine", b"quarantine", "replica", b"replica", "requests", b"requests", "role", b"role", "shard", b"shard", "term", b"term", "unusable", b"unusable", "voters", b"voters"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "applied_term", b"applied_term", "base_index", b"base_index", "commit_index", b"commit_index", "configuration_applied", b"configuration_applied", "configuration_version", b"configuration_version", "digest", b"digest", "fingerprints", b"fingerprints", "idle", b"idle", "last_index", b"last_index", "last_term", b"last_term", "leader", b"leader", "learners", b"learners", "outgoing", b"outgoing", "progress", b"progress", "quarantine", b"quarantine", "replica", b"replica", "requests", b"requests", "role", b"role", "service_digests", b"service_digests", "shard", b"shard", "term", b"term", "unusable", b"unusable", "voters", b"voters"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -47,6 +47,10 @@ VOLATILE_REDIS_WARNING = (
 )
 RECOVERY_HINT = "if a majority of a shard's nodes is lost for good, `tenfold recover` shows what can be saved"
 HOST_RECOVERY_HINT = f"{RECOVERY_HINT}; run it on a surviving host, after stopping `tenfold serve` there"
+HOST_DISAGREEMENT_HINT = (
+    "if such a shard stays without a leader, run `tenfold recover` on any host while the others still run; "
+    "it compares their copies, and names the host to recover on"
+)
 
 app = typer.Typer()
 
@@ -410,9 +414,11 @@ async def status(cluster: ClusterHandle, output: Output) -> None:
     from tenfold.client.cli.cluster import outage_view
     from tenfold.client.cli.cluster import status_view as view
     from tenfold.cluster.faults.controller import Faults
+    from tenfold.cluster.local.lost_shards import describe_disagreements, explain_lost_shards, find_disagreements
     from tenfold.cluster.local.node_client import current_leaders
 
     statuses = await cluster.status()
+    lost, disagreements = cluster.lost_shards(statuses), find_disagreements(node.reply for node in statuses)
     shard_map = await _fetch_shard_map(cluster)
     driver = await _fetch_move_status(cluster)
     cluster_id = bytes.fromhex(cluster.settings.cluster_id)
@@ -434,6 +440,8 @@ async def status(cluster: ClusterHandle, output: Output) -> None:
         "replication_factor": (shard_map or definition).replication_factor,
         "led": leader_count,  # the number of shards that have a leader
         "leaderless": shard_map and outage_view.leaderless_shards(shard_map, statuses),
+        "lost_shards": [entry.shard for entry in lost],
+        "disagreements": [disagreement.to_document(shard) for shard, disagreement in disagreements.items()],
         "ready": leader_count == shard_count and pending_reset is None,
         "pending_reset": pending_reset,
         "doors": endpoints,
@@ -457,9 +465,13 @@ async def status(cluster: ClusterHandle, output: Output) -> None:
             *view.deliveries_text(statuses),
             *view.faults_text(faults),
             *(outage_view.leaderless_text(shard_map, statuses) if shard_map is not None else ()),
+            *describe_disagreements(disagreements),
         ]
-        if leader_count < shard_count:
-            health.append(RECOVERY_HINT if cluster.is_local else HOST_RECOVERY_HINT)
+        if lost:
+            health.append(explain_lost_shards(lost))
+        elif leader_count < shard_count:
+            host_hint = HOST_DISAGREEMENT_HINT if disagreements else HOST_RECOVERY_HINT
+            health.append(RECOVERY_HINT if cluster.is_local else host_hint)
     setup = view.endpoints_text(definition.protocols, endpoints, unavailable)
     if cluster.forwarded_ports is not None:
         setup.append(f"the nodes are reached through the forwarded port {cluster.forwarded_ports}")

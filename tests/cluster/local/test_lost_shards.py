@@ -2,12 +2,14 @@
 
 import pytest
 
-from tenfold.cluster.local.lost_shards import LOG_MISSING, LostShard, find_lost_shards
+from tenfold.cluster.local.lost_shards import LostShard, find_lost_shards
+from tenfold.cluster.local.shard_survey import LOG_MISSING
+from tenfold.cluster.raft.fingerprints import Fingerprint
 from tenfold.proto.gen.node_pb2 import ReplicaStatus, StatusReply
 
 
 def node_with(**replica):
-    return StatusReply(replicas=[ReplicaStatus(shard=0, **replica)])
+    return StatusReply(node=f"n{replica['replica']}", replicas=[ReplicaStatus(shard=0, **replica)])
 
 
 FIRST, SECOND = (node_with(replica=number, voters=[1, 2, 3], last_index=9) for number in (1, 2))
@@ -15,6 +17,11 @@ WIPED = node_with(replica=3, quarantine=LOG_MISSING)
 CORRUPT = node_with(replica=3, quarantine="a mark is damaged")
 EMPTY_LEARNER = node_with(replica=4)
 WIPED_WITHOUT_MAP = StatusReply(lost=True)
+ONE_HISTORY, ONE_HISTORY_TOO, OTHER_HISTORY = (
+    node_with(replica=number, voters=[1, 2, 3], last_index=9, fingerprints=Fingerprint(2, 5, (checksum,)).encode())
+    for number, checksum in ((1, 7), (3, 7), (2, 8))
+)
+JOINT = node_with(replica=1, voters=[1], outgoing=[1, 2, 3], last_index=9)
 DESTROYED = [LostShard(0, is_destroyed=True)]
 WITHOUT_MAJORITY = [LostShard(0, is_destroyed=False)]
 
@@ -27,6 +34,9 @@ WITHOUT_MAJORITY = [LostShard(0, is_destroyed=False)]
         pytest.param([FIRST, SECOND, WIPED_WITHOUT_MAP], [], id="a node is rejoining"),
         pytest.param([EMPTY_LEARNER], [], id="no node reports a loss"),
         pytest.param([FIRST, WIPED, WIPED, EMPTY_LEARNER], WITHOUT_MAJORITY, id="a majority is wiped"),
+        pytest.param([ONE_HISTORY, OTHER_HISTORY, WIPED], WITHOUT_MAJORITY, id="two histories"),
+        pytest.param([ONE_HISTORY, OTHER_HISTORY, ONE_HISTORY_TOO], [], id="a majority shares a history"),
+        pytest.param([JOINT, WIPED, WIPED], WITHOUT_MAJORITY, id="the outgoing voters are wiped"),
         pytest.param([CORRUPT], WITHOUT_MAJORITY, id="the only replica is corrupt"),
         pytest.param([WIPED, EMPTY_LEARNER], DESTROYED, id="the only replica is wiped"),
         pytest.param([WIPED_WITHOUT_MAP], DESTROYED, id="the map is gone too"),

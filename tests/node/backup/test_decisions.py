@@ -6,6 +6,7 @@ import tarfile
 import pytest
 
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.local.shard_survey import ShardSurvey, SurvivingReplica
 from tenfold.cluster.raft.configuration import Configuration
 from tenfold.cluster.topology import parse_topology
 from tenfold.node.backup import postgres
@@ -13,7 +14,6 @@ from tenfold.node.backup.file_format import Manifest
 from tenfold.node.backup.freeze import find_current_leader
 from tenfold.node.backup.restore import NewSize, plan_cluster
 from tenfold.node.backup.seed import INDEX_EPOCH_S, restored_index
-from tenfold.node.backup.survivors import ShardSurvey, SurvivingReplica
 from tenfold.node.engines.cache.memory.memcached import cas_tokens
 from tenfold.node.engines.postgres.election import majority
 from tenfold.proto.gen.backup_pb2 import FreezeReply, FrozenReplica
@@ -67,7 +67,7 @@ def survivor(replica, term, index, *, intact=True):
 
 
 def test_the_log_with_the_later_term_is_newer_than_a_longer_one():
-    assert ShardSurvey(1, [survivor(1, 3, 90), survivor(2, 4, 80)]).newest.node == "n2"
+    assert ShardSurvey(1, [survivor(1, 3, 90), survivor(2, 4, 80)]).kept.node == "n2"
 
 
 def test_a_quarantined_replica_does_not_count_towards_a_majority():

@@ -1,5 +1,6 @@
 """When a host may be recovered, and that an interrupted recovery can be repeated. The peers are stand-ins."""
 
+import asyncio
 import itertools
 import shutil
 from functools import partial
@@ -54,6 +55,7 @@ def answer(monkeypatch):
         return replies.get(address)
 
     monkeypatch.setattr(NodeClient, "status", staticmethod(partial(reply, statuses)))
+    monkeypatch.setattr(NodeClient, "add_digests", staticmethod(lambda _, status: asyncio.sleep(0, status)))
     monkeypatch.setattr(NodeClient, "shard_map", staticmethod(partial(reply, maps)))
     return answer
 
@@ -115,6 +117,32 @@ async def test_the_preview_names_a_peer_with_more_data_and_counts_it_once(host, 
     assert (document["shards"][0]["source"], document["shards"][0]["loss"]) == ("n1", "recent")
     assert "this host lacks, in these shards: 1." in host_survey_text(survey)
     assert read_node_config(host.node_directory) == CONFIG
+
+
+def replica_with_digest(number, digest):
+    """The status of a replica that has applied what the survivor has."""
+    return {"shard": 1, "replica": number, "voters": [1, 2, 3, 4, 5], "service_digests": {"test": digest}}
+
+
+@pytest.mark.parametrize(
+    ("peers", "advice"),
+    [((2, 3), "stop all of them and run this command on n2"), ((2,), None)],
+    ids=["outvoted", "one against one"],
+)
+async def test_a_host_whose_copy_differs_from_its_peers_says_so(host, answer, peers, advice):
+    with open_stopped_node(host.node_directory, CONFIG.cluster, "n1") as node:
+        index, term = next(replica for replica in node.replicas() if replica.shard == 1).evidence.applied
+    for number in peers:
+        position = {"applied_index": index, "applied_term": term, "last_index": index, "last_term": term}
+        answer(f"n{number}", host=number, replicas=[replica_with_digest(number, digest=5) | position])
+    if advice:
+        with refused(Code.CONDITION_FAILED, f"n2 and n3 against n1.*{advice}"):
+            await recover(host)
+        return
+    survey, _ = await recover(host, is_confirmed=False)
+    assert "different data in test (n1 against n2). Only the data of n1 is kept" in host_survey_text(survey)
+    (disagreement,) = host_survey_document(survey)["disagreements"]
+    assert disagreement == {"shard": 1, "parts": ["test"], "sides": [["n1"], ["n2"]], "kept": "n1"}
 
 
 async def test_a_rotation_that_the_survivor_has_missed_stays_in_force(host, answer):

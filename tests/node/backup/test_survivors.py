@@ -2,11 +2,12 @@
 
 import pytest
 
+from tenfold.cluster.local.shard_survey import ShardSurvey, SurvivingReplica
 from tenfold.cluster.raft.configuration import Configuration
 from tenfold.cluster.raft.messages import Entry, HardState, SnapshotPoint
 from tenfold.cluster.types import EntryKind
 from tenfold.node.backup.file_format import read_backup, write_backup
-from tenfold.node.backup.survivors import ShardSurvey, StoppedNode, SurvivingReplica
+from tenfold.node.backup.survivors import StoppedNode
 from tenfold.node.storage.identity import Identity
 from tenfold.node.storage.log import ShardRound
 from tenfold.node.storage.memory import MemoryDisk, MemoryState

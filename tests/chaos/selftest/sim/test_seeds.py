@@ -127,9 +127,9 @@ def test_processes_agree_on_the_trace(monkeypatch):
     document, status_requests, status = json.loads(completed.stdout), [], Node.status
     assert document["verdict"] == "ok" and document["ratio"] > 0
 
-    def counted(node, *, digests=False):
+    def counted(node):
         status_requests.append(node.config.node)
-        return status(node, digests=digests)
+        return status(node)
 
     monkeypatch.setattr(Node, "status", counted)
     (in_worker,), in_process = (

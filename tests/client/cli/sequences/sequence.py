@@ -65,6 +65,7 @@ class Sequence:
         self._host = VirtualHost(SimLoop(seed), seed)
         self._folder = folder.resolve()
         self._numbers = count(1)
+        self._episodes = EPISODES
         self._cluster = None
         self._contents = Contents()
         self._backups = {}
@@ -91,17 +92,16 @@ class Sequence:
 
     async def _run_episodes(self):
         rng = self._rng
-        size = {"nodes": rng.choice((3, 4, 5, 5, 6, 6)), "replicas": rng.choice((1, 2, 3, 3, 3)), "shards": 2}
-        size["zones"] = rng.choice(((), (), ("a", "b", "c")))
+        size = self._draw_size()
         self._note(f"up {size}")
         self._cluster = LocalCluster(dir=self._new_path("cluster"), **size)
         await self._cluster.up()
         async with self._host.client(self._cluster) as client:
             await stored_data.create_containers(client)
-        for _ in range(EPISODES):
+        for _ in range(self._episodes):
             await self._delete_some()
             await self._write()
-            await rng.choices((self._run_commands, self._with_silent_nodes, self._with_lost_disks), (2, 5, 2))[0]()
+            await self._run_fault()
             await self._heal_and_check()
             if self._backups and rng.random() < 0.3:
                 await self._restore(rng.choice(list(self._backups)))
@@ -111,6 +111,14 @@ class Sequence:
             self._backups[file] = contents
             await self._restore(file)
         await self._cluster.close()
+
+    def _draw_size(self):
+        rng = self._rng
+        size = {"nodes": rng.choice((3, 4, 5, 5, 6, 6)), "replicas": rng.choice((1, 2, 3, 3, 3)), "shards": 2}
+        return size | {"zones": rng.choice(((), (), ("a", "b", "c")))}
+
+    async def _run_fault(self):
+        await self._rng.choices((self._run_commands, self._with_silent_nodes, self._with_lost_disks), (2, 5, 2))[0]()
 
     def _note(self, line):
         self.story.append(f"{self._host.loop.now:8.3f} {line}".replace(f"{self._folder}/", ""))
@@ -230,7 +238,7 @@ class Sequence:
     async def _attempt(self, function, options, interruption=None):
         self._note(" ".join([function.__name__, *(f"{name}={value}" for name, value in options.items())]))
         outcome = await run_command(self._host, function, self._cluster.directory, options, interruption)
-        losses = {name: len(outcome.document.get(name, ())) for name in ("lost_objects", "unreadable_shards")}
+        losses = {name: len(outcome.document.get(name) or ()) for name in ("lost_objects", "unreadable_shards")}
         self._note(f"  {outcome.ending} {losses if any(losses.values()) else outcome.error}")
         self.endings[function.__name__, outcome.ending] += 1
         return outcome
@@ -328,7 +336,8 @@ class Sequence:
         await self._heal_and_check()
 
     async def _recover(self):
-        await self._replace_cluster(recover, {"yes": True}, self._cluster.directory)
+        outcome = await self._replace_cluster(recover, {"yes": True}, self._cluster.directory)
+        assert not outcome.document.get("disagreements"), "healthy copies are said to differ"
 
     async def _replace_cluster(self, function, options, directory):
         """Run a restore or a recovery until `directory` has a new cluster. The command must name all lost objects.
@@ -341,10 +350,11 @@ class Sequence:
         outcome = await self._attempt(function, options, self._draw_interruption([Ending.CTRL_C], (-6, 0)))
         if outcome.was_interrupted:
             if cluster.layout.exists() and cluster.settings.cluster_id != old_id:
-                return
+                return outcome
             outcome = await self._attempt(function, options)
         assert outcome.has_succeeded, outcome.error
         folders = list(map(cluster.layout.node_directory, cluster.nodes))
         for item in self._contents.given_up:
             is_lost = not item.has_files_in(folders)
             assert outcome.names_loss_of(item) == is_lost, f"the command is wrong about {item.name}"
+        return outcome

@@ -71,7 +71,7 @@ async def run_command(host, function, directory, options, interruption=None):
     try:
         task.result()
     except (Failure, TenfoldError) as error:
-        return Outcome(Ending.FAILED, {}, stderr.getvalue(), str(error))
+        return Outcome(Ending.FAILED, json.loads(stdout.getvalue() or "{}"), stderr.getvalue(), str(error))
     return Outcome(Ending.SUCCEEDED, json.loads(stdout.getvalue()), stderr.getvalue(), "")
 
 

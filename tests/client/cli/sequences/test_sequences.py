@@ -8,8 +8,10 @@ from typing import NamedTuple
 import pytest
 
 from tenfold.chaos.selftest.bugs.patch import Patch, patched
+from tenfold.cluster.local import shard_survey
 from tenfold.cluster.local.remaining_files import DepartingFiles
 from tenfold.node.backup.frozen_copy import FrozenCopy
+from tests.client.cli.sequences.disagreements import FAULTS, DisagreementSequence
 from tests.client.cli.sequences.sequence import Sequence, SilentLoss
 from tests.client.cli.sequences.terminal import Ending
 
@@ -34,6 +36,24 @@ def test_no_command_loses_data_silently(tmp_path_factory):
 @pytest.mark.parametrize("seed", FURTHER_SEEDS)
 def test_further_sequences(seed, tmp_path):
     Sequence(seed, tmp_path).run()
+
+
+@pytest.mark.parametrize("replicas", [3, 5])
+@pytest.mark.parametrize("fault", FAULTS)
+def test_replicas_that_disagree_have_a_way_out(fault, replicas, tmp_path):
+    DisagreementSequence(replicas, tmp_path, replicas, only_fault=fault).run()
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("seed", range(1, 13))
+def test_further_sequences_with_disagreements(seed, tmp_path):
+    DisagreementSequence(seed, tmp_path, replicas=5 if seed % 3 == 0 else 3).run()
+
+
+def test_the_sequences_find_a_recovery_that_prefers_the_damaged_leader(tmp_path):
+    nobody_is_outvoted = Patch(shard_survey, "_supports", lambda *_: False)
+    with patched([nobody_is_outvoted]), pytest.raises(SilentLoss, match="has become"):
+        DisagreementSequence(1, tmp_path, replicas=3, only_fault="damaged_leader").run()
 
 
 async def take_silence_for_consent(files):

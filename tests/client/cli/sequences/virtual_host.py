@@ -30,6 +30,7 @@ from tenfold.chaos.selftest.sim.runtime.sockets import connect_socket
 from tenfold.chaos.selftest.sim.runtime.transcript import Transcript
 from tenfold.chaos.selftest.sim.services.cache.sidecar import CACHE_PATCHES, CacheSidecar
 from tenfold.chaos.selftest.sim.workloads.sidecar import Sidecar
+from tenfold.cluster.faults.controller import Faults
 from tenfold.cluster.formats.chunks import CHUNKS_DIRECTORY
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.local import copies, free_ports, launcher, lock
@@ -222,6 +223,9 @@ class VirtualHost:
         async def fork_none(_, nodes):
             return list(nodes)
 
+        async def list_no_faults(_):
+            return []
+
         def draw_ports(candidates, _):
             return entropy.sample(candidates, 100)
 
@@ -230,6 +234,7 @@ class VirtualHost:
             Patch(launcher, "processes", process_table),
             Patch(launcher.Launcher, "_fork_children", fork_none),
             Patch(channel, "GrpcChannel", lambda address, limits: SimChannel(self.simulation.network, address)),
+            Patch(Faults, "list", list_no_faults),  # These nodes have no table of faults.
             Patch(lock, "_try_lock", partial(self._note_lock, lock._try_lock)),
             # The real host's ports and processes must not affect a run.
             Patch(launcher, "exclusive_start", lambda layout: nullcontext()),

@@ -55,7 +55,7 @@ def keys(names):
 
 
 def degraded(world):
-    return sum((Counter(dict(node.status(digests=False).degraded_objects)) for node in world.nodes.values()), Counter())
+    return sum((Counter(dict(node.status().degraded_objects)) for node in world.nodes.values()), Counter())
 
 
 async def test_a_silent_node_that_objects_need_is_not_drained(stored):

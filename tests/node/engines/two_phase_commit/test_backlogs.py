@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.virtual_time, pytest.mark.long]
 
 def statuses(world):
     node = world.leader(world.source)
-    return [SimpleNamespace(reply=node.status(digests=False))]
+    return [SimpleNamespace(reply=node.status())]
 
 
 def read_metrics(world):

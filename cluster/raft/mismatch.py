@@ -1,19 +1,17 @@
 """The reason for quarantining a replica whose state does not fit an entry.
 
 The fault may be the leader's, so the replica is replaced only after a majority has applied that entry. The reason is
-all that a quarantined replica keeps across restarts and reports to the placement driver, so it carries the index.
+all that a quarantined replica keeps across restarts and reports in its status, so it carries the index.
 """
 
 from __future__ import annotations
 
 import re
 
-from tenfold.node.replication.state_machine.interface import EffectMismatch
-
 _REASON = re.compile(r"entry (\d+) does not apply to its state")
 
 
-def describe_mismatch(index: int, mismatch: EffectMismatch) -> str:
+def describe_mismatch(index: int, mismatch: Exception) -> str:
     return f"entry {index} does not apply to its state: {mismatch}"
 
 

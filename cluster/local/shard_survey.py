@@ -1,0 +1,275 @@
+"""Decide, from the copies of a shard, whether it can elect a leader, which copies disagree, and which one to keep.
+
+`tenfold status`, `up` and `recover` all use these rules, so they cannot contradict each other. Nothing here does I/O.
+
+Copies are compared in *parts*: their history, and the data of each service. Two copies are *rivals* in a part if there
+is evidence that they differ in it. What is unknown never counts as a difference. Each further copy supports the rival
+that it matches, or the one from which alone it is not known to differ. A copy is *outvoted* if a rival has more support
+in any part, even if it led the shard and has the longest log.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from itertools import combinations, permutations
+from operator import attrgetter
+from typing import NamedTuple
+
+from tenfold.cluster.formats.counts import join_names
+from tenfold.cluster.grouping import group_by_key
+from tenfold.cluster.raft import fingerprints, quorum
+from tenfold.cluster.raft.configuration import Configuration
+from tenfold.cluster.raft.mismatch import mismatched_index
+from tenfold.proto.gen import node_pb2
+
+LOG_MISSING = "its log is missing"
+"""The reason for quarantining a replica that a node may have held before, but has no log of."""
+HISTORY = "history"
+"""The part that is no service's data."""
+DATABASE = "txn"
+"""The service that owns the shard's SQLite database. Only its changes are checked against the old data."""
+
+
+class LogPosition(NamedTuple):
+    log_index: int
+    term: int
+
+
+@dataclass(frozen=True, slots=True)
+class Evidence:
+    """What is known about a copy's content, for comparing it with the others."""
+
+    fingerprints: bytes = b""
+    """Those of its latest terms, as in its requests for votes."""
+    applied: LogPosition = LogPosition(0, 0)  # noqa: RUF009 - It is immutable.
+    """The last entry in its state. The term is 0 if a node of release 0.11.0 or earlier has reported it."""
+    fitting_index: int = 0
+    """The last entry that is known to fit its data."""
+    mismatched_index: int = 0
+    """The entry that does not fit its data, or 0."""
+    digests: Mapping[LogPosition, Mapping[str, int]] = field(default_factory=dict)
+    """The hash of each service's data after each of some entries."""
+    read_error: str = ""
+    """Why its data cannot be read, or ""."""
+
+
+@dataclass(frozen=True, slots=True)
+class SurvivingReplica:
+    """A copy of a shard. One that is not `intact` is quarantined: its log can be used only up to the damage."""
+
+    node: str
+    shard: int
+    replica: int
+    """The replica's id in the shard's Raft group."""
+    last_term: int
+    last_index: int
+    configuration: Configuration
+    intact: bool
+    evidence: Evidence = field(default_factory=Evidence, compare=False)
+
+
+def find_differences(first: Evidence, second: Evidence) -> set[str]:
+    """Return the parts in which two copies are known to differ. Different histories explain all other differences."""
+    if _refuse_votes(first, second) or _skips_term(first, second) or _skips_term(second, first):
+        return {HISTORY}
+    parts = set()
+    if 0 < first.mismatched_index <= second.fitting_index or 0 < second.mismatched_index <= first.fitting_index:
+        parts.add(DATABASE)
+    if shared_positions := first.digests.keys() & second.digests.keys():
+        position = max(shared_positions)
+        parts.update(service for service, _ in first.digests[position].items() ^ second.digests[position].items())
+    return parts
+
+
+def _supports(witness: Evidence, copy: Evidence, rival: Evidence, part: str) -> bool:
+    """Return whether a third copy speaks for `copy` against its rival, and not also for that rival."""
+
+    def speaks_for(favoured: Evidence, other: Evidence) -> bool:
+        return part in find_differences(witness, other) or bool(_hashes(witness, part) & _hashes(favoured, part))
+
+    return speaks_for(copy, rival) and not speaks_for(rival, copy)
+
+
+def _hashes(copy: Evidence, service: str) -> set[int]:
+    """Return the hashes of a service's data. Equal ones show agreement even at different positions."""
+    return {by_service[service] for by_service in copy.digests.values() if service in by_service}
+
+
+def _refuse_votes(first: Evidence, second: Evidence) -> bool:
+    return fingerprints.contradict(first.fingerprints, second.fingerprints)
+
+
+def _skips_term(first: Evidence, second: Evidence) -> bool:
+    """Return whether `first` has applied an entry of an earlier term where `second` has applied one of a later term."""
+    shared_index = min(first.applied.log_index, second.applied.log_index)
+    return first.applied.term > 0 and any(
+        fingerprint.term > first.applied.term and fingerprint.first_index <= shared_index
+        for fingerprint in fingerprints.decode(second.fingerprints)
+    )
+
+
+class Disagreement(NamedTuple):
+    """The copies of a shard that have rivals. `sides` groups the nodes that have the same ones, the largest first."""
+
+    parts: list[str]
+    sides: list[list[str]]
+    mismatched_indexes: dict[str, int]
+    """By node, the entry that does not fit its copy."""
+
+    def to_document(self, shard: int) -> dict[str, object]:
+        """Return the disagreement for `--json`."""
+        return {"shard": shard, "parts": self.parts, "sides": self.sides}
+
+    def __str__(self) -> str:
+        """Return a phrase such as `different histories (n1 against n3)`."""
+        details = [" against ".join(map(join_names, self.sides))]
+        nodes_by_index = group_by_key((index, node) for node, index in self.mismatched_indexes.items())
+        details += [f"entry {index} does not fit {join_names(nodes)}" for index, nodes in nodes_by_index.items()]
+        services = join_names(["the database" if part == DATABASE else part for part in self.parts])
+        kind = "different histories" if HISTORY in self.parts else f"different data in {services}"
+        return f"{kind} ({'; '.join(details)})"
+
+
+class ShardSurvey(NamedTuple):
+    """All surviving copies of one shard."""
+
+    shard: int
+    replicas: list[SurvivingReplica]
+
+    @property
+    def kept(self) -> SurvivingReplica | None:
+        """The copy that a recovery keeps: the newest readable one that is not outvoted. None if nothing is left."""
+        readable = [replica for replica in self.replicas if not replica.evidence.read_error]
+        outvoted = self.outvoted
+        return _newest([replica for replica in readable if replica.node not in outvoted] or readable or self.replicas)
+
+    @property
+    def outvoted(self) -> set[str]:
+        """The nodes whose copies are outvoted."""
+        copies = {replica.node: replica.evidence for replica in self.replicas}
+
+        def count_support(node: str, rival: str, part: str) -> int:
+            witnesses = (evidence for witness, evidence in copies.items() if witness not in (node, rival))
+            return sum(_supports(witness, copies[node], copies[rival], part) for witness in witnesses)
+
+        return {
+            node
+            for pair, parts in self._differences().items()
+            for node, rival in permutations(pair)
+            if any(count_support(rival, node, part) > count_support(node, rival, part) for part in parts)
+        }
+
+    @property
+    def has_two_histories(self) -> bool:
+        return any(HISTORY in parts for parts in self._differences().values())
+
+    @property
+    def disagreement(self) -> Disagreement | None:
+        """Which copies differ and how, or None if none are known to."""
+        differences = self._differences()
+        if not differences:
+            return None
+        rivals = self._rivals()
+        sides = group_by_key((frozenset(rivals[node]), node) for node in sorted(rivals)).values()
+        indexes = {replica.node: replica.evidence.mismatched_index for replica in self.replicas}
+        return Disagreement(
+            sorted(set().union(*differences.values())),
+            sorted(map(list, sides), key=len, reverse=True),
+            {node: indexes[node] for node in sorted(rivals) if indexes[node]},
+        )
+
+    @property
+    def can_elect(self) -> bool:
+        """Whether an intact replica has a majority of intact voters that share its history."""
+        return any(self._is_electable(replica) for replica in self.replicas if replica.intact)
+
+    @property
+    def has_majority(self) -> bool:
+        """Whether the shard can elect a leader, also under the configuration of the copy that would be kept."""
+        kept = self.kept
+        return kept is not None and self.can_elect and self._is_electable(kept)
+
+    @property
+    def keeps_all_writes(self) -> bool:
+        """Whether the kept copy certainly has every acknowledged write."""
+        kept, newest = self.kept, _newest(self.replicas)
+        if kept is None or newest is None or kept.evidence.mismatched_index or self.has_two_histories:
+            return False
+        return self.has_majority and (kept.last_term, kept.last_index) == (newest.last_term, newest.last_index)
+
+    def _is_electable(self, candidate: SurvivingReplica) -> bool:
+        votes = {
+            voter.replica: not _refuse_votes(candidate.evidence, voter.evidence)
+            for voter in self.replicas
+            if voter.intact
+        }
+        voters, outgoing = candidate.configuration.voters, candidate.configuration.outgoing
+        return quorum.has_won(votes, voters) and (not outgoing or quorum.has_won(votes, outgoing))
+
+    def _differences(self) -> dict[tuple[str, str], set[str]]:
+        return {
+            (first.node, second.node): parts
+            for first, second in combinations(self.replicas, 2)
+            if (parts := find_differences(first.evidence, second.evidence))
+        }
+
+    def _rivals(self) -> dict[str, set[str]]:
+        """Return the rivals of each node that has any."""
+        rivals: dict[str, set[str]] = {}
+        for first, second in self._differences():
+            rivals.setdefault(first, set()).add(second)
+            rivals.setdefault(second, set()).add(first)
+        return rivals
+
+
+def _newest(replicas: Sequence[SurvivingReplica]) -> SurvivingReplica | None:
+    """Return the copy with the most up-to-date log, by Raft's election rule.
+
+    An intact copy wins a tie, because a quarantined one may list no voters for `has_majority` to count.
+    """
+    return max(replicas, key=attrgetter("last_term", "last_index", "intact"), default=None)
+
+
+def survey_shards(shard_count: int, replicas: Iterable[SurvivingReplica]) -> list[ShardSurvey]:
+    """Group replicas by shard. The result has the metadata shard, 0, and then the `shard_count` data shards."""
+    surveys = [ShardSurvey(shard, []) for shard in range(shard_count + 1)]
+    for replica in replicas:
+        surveys[replica.shard].replicas.append(replica)
+    return surveys
+
+
+def replicas_of_running_node(status: node_pb2.StatusReply) -> list[SurvivingReplica]:
+    """Return the replicas that a node reports, except those that have no log or know of no voters yet."""
+    return [
+        describe_running_replica(status.node, replica)
+        for replica in status.replicas
+        if replica.voters or replica.quarantine not in ("", LOG_MISSING)
+    ]
+
+
+def describe_running_replica(node: str, status: node_pb2.ReplicaStatus) -> SurvivingReplica:
+    """Describe a replica by its status. A recovery uses that only as a preview, and chooses after stopping the nodes.
+
+    A quarantined replica has the index 0, because only its files show how much is left. The exception is one that an
+    entry does not fit, which ends just before that entry.
+    """
+    applied = LogPosition(status.applied_index, status.applied_term)
+    mismatch = mismatched_index(status.quarantine)
+    evidence = Evidence(
+        status.fingerprints,
+        applied,
+        fitting_index=max(status.applied_index, mismatch - 1),
+        mismatched_index=mismatch,
+        digests={applied: dict(status.service_digests)} if status.service_digests else {},
+    )
+    return SurvivingReplica(
+        node=node,
+        shard=status.shard,
+        replica=status.replica,
+        last_term=applied.term if mismatch else status.last_term or status.term,  # Up to 0.11.0, it is not reported.
+        last_index=mismatch - 1 if mismatch else status.last_index,
+        configuration=Configuration(tuple(status.voters), outgoing=tuple(status.outgoing)),
+        intact=not status.quarantine,
+        evidence=evidence,
+    )
