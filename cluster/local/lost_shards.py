@@ -70,7 +70,7 @@ def describe_lost_shards(lost: Sequence[LostShard]) -> str:
     if destroyed := [entry.shard for entry in lost if entry.is_destroyed]:
         clauses.append(f"every replica of {name_shards(destroyed)} has lost its log")
     if outvoted := [entry.shard for entry in lost if not entry.is_destroyed]:
-        clauses.append(f"too few replicas of {name_shards(outvoted)} are intact to elect a leader")
+        clauses.append(f"too few replicas of {name_shards(outvoted)} are intact and consistent to elect a leader")
     return ", and ".join(clauses)
 
 

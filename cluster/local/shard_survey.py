@@ -181,14 +181,18 @@ class ShardSurvey(NamedTuple):
 
     @property
     def can_elect(self) -> bool:
-        """Whether an intact replica has a majority of intact voters that share its history."""
-        return any(self._is_electable(replica) for replica in self.replicas if replica.intact)
+        """Whether an intact replica would get a majority from the voters whose logs are not newer than its own."""
+        return any(
+            _has_votes(candidate, (voter for voter in self.replicas if _log_end(voter) <= _log_end(candidate)))
+            for candidate in self.replicas
+            if candidate.intact
+        )
 
     @property
     def has_majority(self) -> bool:
         """Whether the shard can elect a leader, also under the configuration of the copy that would be kept."""
         kept = self.kept
-        return kept is not None and self.can_elect and self._is_electable(kept)
+        return kept is not None and self.can_elect and _has_votes(kept, self.replicas)
 
     @property
     def keeps_all_writes(self) -> bool:
@@ -196,16 +200,7 @@ class ShardSurvey(NamedTuple):
         kept, newest = self.kept, _newest(self.replicas)
         if kept is None or newest is None or kept.evidence.mismatched_index or self.has_two_histories:
             return False
-        return self.has_majority and (kept.last_term, kept.last_index) == (newest.last_term, newest.last_index)
-
-    def _is_electable(self, candidate: SurvivingReplica) -> bool:
-        votes = {
-            voter.replica: not _refuse_votes(candidate.evidence, voter.evidence)
-            for voter in self.replicas
-            if voter.intact
-        }
-        voters, outgoing = candidate.configuration.voters, candidate.configuration.outgoing
-        return quorum.has_won(votes, voters) and (not outgoing or quorum.has_won(votes, outgoing))
+        return self.has_majority and _log_end(kept) == _log_end(newest)
 
     def _differences(self) -> dict[tuple[str, str], set[str]]:
         return {
@@ -221,6 +216,17 @@ class ShardSurvey(NamedTuple):
             rivals.setdefault(first, set()).add(second)
             rivals.setdefault(second, set()).add(first)
         return rivals
+
+
+def _has_votes(candidate: SurvivingReplica, peers: Iterable[SurvivingReplica]) -> bool:
+    """Return whether the intact ones of `peers` that share the candidate's history are a majority of its voters."""
+    votes = {peer.replica: not _refuse_votes(candidate.evidence, peer.evidence) for peer in peers if peer.intact}
+    voters, outgoing = candidate.configuration.voters, candidate.configuration.outgoing
+    return quorum.has_won(votes, voters) and (not outgoing or quorum.has_won(votes, outgoing))
+
+
+def _log_end(replica: SurvivingReplica) -> tuple[int, int]:
+    return replica.last_term, replica.last_index
 
 
 def _newest(replicas: Sequence[SurvivingReplica]) -> SurvivingReplica | None:

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.local.layout import Layout
-from tenfold.cluster.local.lost_shards import describe_disagreements
+from tenfold.cluster.local.lost_shards import describe_disagreements, name_shards
 from tenfold.cluster.local.node_client import NodeClient
 from tenfold.cluster.local.shard_survey import Disagreement, ShardSurvey, replicas_of_running_node, survey_shards
 from tenfold.cluster.remote.certified_dial import certified_dial
@@ -121,6 +121,9 @@ class HostSurvey:
                 f"{disagreements}; start the other hosts, or stop all of them and run this command on {best_host}, "
                 "whose copies are then kept"
             )
+            shards = self.with_peers()[1:]
+            if lacking := [shard.shard for shard in shards if all(copy.node != best_host for copy in shard.replicas)]:
+                problem += f"; that loses all data of {name_shards(lacking)}, of which it has no copy, so save it first"
         elif is_outvoted and best_host != self.config.node:
             problem = f"{disagreements}; stop `tenfold serve` on {best_host}, and run this command there"
         elif has_majority:

@@ -91,7 +91,8 @@ class Survey:
             raise TenfoldError(
                 Code.CONDITION_FAILED,
                 "no recovery is needed: every shard has a majority of intact replicas; start the nodes that are down "
-                "with `tenfold up`. If a node can never start again, move its folder away and repeat this command",
+                "with `tenfold up`. If all run and a shard still has no leader, run `tenfold down` and `tenfold up`. "
+                "If a node can never start again, move its folder away and repeat this command",
             )
         if not any(shard.replicas for shard in self.data_shards):
             raise TenfoldError(

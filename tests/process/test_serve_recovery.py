@@ -1,13 +1,22 @@
 """`tenfold recover` on a surviving host, with real processes on loopback."""
 
+import asyncio
 import json
 import random
 import shutil
+import signal
+from contextlib import closing, suppress
 
 import psycopg
 import pytest
 import redis
 
+from tenfold import TenfoldError
+from tenfold.cluster.security.host_directory import HostDirectory
+from tenfold.node.backup.host_survey import read_node_config
+from tenfold.node.storage.identity import Identity
+from tenfold.node.storage.layout import DATA
+from tenfold.node.storage.rocks_state import STATE_DIRECTORY, RocksState
 from tests.process.command import LIMIT_S, run_failing, run_json, run_text, tenfold
 from tests.process.served_hosts import CHOSEN_TOKEN, DEADLINE_S, client_of, three_hosts
 
@@ -125,3 +134,60 @@ def test_one_of_three_hosts_becomes_a_new_cluster_that_refuses_the_old_ones(tmp_
             wait_for_standbys(survivor)
         survivor.stop()
         check(first, fencing_token, has_sql)
+
+
+async def replace_in_state(host, old, new):
+    """Change the data of a stopped host with valid checksums, as a fault in memory would."""
+    directory = HostDirectory(host.directory).node_directory
+    identity = Identity(read_node_config(directory).cluster, directory.name)
+    with closing(RocksState(directory / STATE_DIRECTORY, identity)) as state:
+        changes = {key: value.replace(old, new) for key, value in state.scan(*DATA) if old in value}
+        assert changes and state.write(changes)
+        await state.flush()
+
+
+@pytest.mark.extended
+def test_a_damaged_leader_is_sent_to_a_host_whose_copy_agrees_with_another(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    with three_hosts(tmp_path) as hosts:
+        by_name = dict(zip(("n1", "n2", "n3"), hosts, strict=True))
+        first = hosts[0]
+        first.start("--init", "--expect", 3, "--shards", 1, "--protocols", "none", token=CHOSEN_TOKEN)
+        first.wait_for_log("1 of 3 hosts")
+        token = run_text(first.directory, "token")
+        for name in ("n2", "n3"):
+            by_name[name].start("--join", first.address, "--name", name, token=token)
+        for host in hosts:
+            host.wait_until_ready()
+        with client_of(first, token) as client:
+            client.queue.send("payments", "pay 100")
+
+        def shard_row():
+            return next(row for row in run_json(first.directory, "ring")["shards"] if row["shard"] == 1)
+
+        leader = shard_row()["replicas"][0]["node"]
+        damaged, healthy = by_name[leader], sorted(by_name.keys() - {leader})
+        damaged.wait_for(lambda: shard_row()["leader"] == leader, "the preferred replica does not lead")
+        damaged.stop(signal.SIGTERM)
+        asyncio.run(replace_in_state(damaged, b"pay 100", b"pay 900"))
+        damaged.start(token=token)
+        damaged.wait_until_ready()
+        damaged.wait_for(lambda: shard_row()["leader"] == leader, "the damaged replica does not lead")
+        with client_of(first, token) as client, suppress(TenfoldError):
+            client.queue.send("payments", "second", deadline_s=3)
+        sides = f"{' and '.join(healthy)} against {leader}"
+        first.wait_for(lambda: sides in run_text(first.directory, "status"), "no disagreement is shown")
+        assert "names the host to recover on" in run_text(first.directory, "status")
+        advice = f"run this command on {healthy[0]}"
+        assert advice in run_failing(damaged.directory, "recover")
+        damaged.stop()
+        assert advice in run_failing(damaged.directory, "recover", "--yes")
+
+        for name in healthy:
+            by_name[name].stop()
+        survivor = by_name[healthy[0]]
+        run_text(survivor.directory, "recover", "--yes")
+        survivor.start()
+        survivor.wait_until_ready()
+        with client_of(survivor, run_text(survivor.directory, "token")) as client:
+            assert client.queue.peek("payments").messages[0].body == b"pay 100"

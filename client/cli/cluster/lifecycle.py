@@ -48,7 +48,7 @@ VOLATILE_REDIS_WARNING = (
 RECOVERY_HINT = "if a majority of a shard's nodes is lost for good, `tenfold recover` shows what can be saved"
 HOST_RECOVERY_HINT = f"{RECOVERY_HINT}; run it on a surviving host, after stopping `tenfold serve` there"
 HOST_DISAGREEMENT_HINT = (
-    "if such a shard stays without a leader, run `tenfold recover` on any host while the others still run; "
+    "if such a shard stays unavailable, run `tenfold recover` on any host while the others still run; "
     "it compares their copies, and names the host to recover on"
 )
 
@@ -442,7 +442,7 @@ async def status(cluster: ClusterHandle, output: Output) -> None:
         "leaderless": shard_map and outage_view.leaderless_shards(shard_map, statuses),
         "lost_shards": [entry.shard for entry in lost],
         "disagreements": [disagreement.to_document(shard) for shard, disagreement in disagreements.items()],
-        "ready": leader_count == shard_count and pending_reset is None,
+        "ready": leader_count == shard_count and pending_reset is None and not lost,
         "pending_reset": pending_reset,
         "doors": endpoints,
         **view.topology_document(shard_map),
@@ -469,9 +469,10 @@ async def status(cluster: ClusterHandle, output: Output) -> None:
         ]
         if lost:
             health.append(explain_lost_shards(lost))
+        elif disagreements and not cluster.is_local:  # A damaged leader may still count as one.
+            health.append(HOST_DISAGREEMENT_HINT)
         elif leader_count < shard_count:
-            host_hint = HOST_DISAGREEMENT_HINT if disagreements else HOST_RECOVERY_HINT
-            health.append(RECOVERY_HINT if cluster.is_local else host_hint)
+            health.append(RECOVERY_HINT if cluster.is_local else HOST_RECOVERY_HINT)
     setup = view.endpoints_text(definition.protocols, endpoints, unavailable)
     if cluster.forwarded_ports is not None:
         setup.append(f"the nodes are reached through the forwarded port {cluster.forwarded_ports}")

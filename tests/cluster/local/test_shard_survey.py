@@ -67,3 +67,9 @@ def test_a_disagreement_names_the_sides_and_the_entry():
 def test_a_majority_does_not_keep_the_writes_of_another_history():
     shard = survey(copy(history=FIRST), copy(history=FIRST), copy(history=SECOND))
     assert shard.has_majority and not shard.keeps_all_writes
+
+
+def test_a_replica_that_precedes_two_histories_cannot_get_their_votes():
+    shard = survey(copy(history=FIRST), copy(history=SECOND), copy(3), REFUSING, REFUSING)
+    assert not shard.can_elect
+    assert survey(copy(history=FIRST), copy(history=SECOND), copy(3)).can_elect

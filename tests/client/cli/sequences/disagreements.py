@@ -162,7 +162,8 @@ class DisagreementSequence(Sequence):
         await self._wait_until(is_lost)
         shown = (await self._attempt(status, {})).document
         shard = shard or max(shown["lost_shards"])
-        assert shard in shown["lost_shards"] and shard in [entry["shard"] for entry in shown["disagreements"]]
+        assert shard in shown["lost_shards"] and not shown["ready"]
+        assert shard in [entry["shard"] for entry in shown["disagreements"]]
         try:
             await cluster.up()
         except TenfoldError as error:
