@@ -52,6 +52,8 @@ class Evidence:
     """The hash of each service's data after each of some entries."""
     read_error: str = ""
     """Why its data cannot be read, or ""."""
+    committed: LogPosition | None = None
+    """The last entry that its log marks as committed, if that follows `applied`, as it may after a kill."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,10 +103,10 @@ def _refuse_votes(first: Evidence, second: Evidence) -> bool:
 
 
 def _skips_term(first: Evidence, second: Evidence) -> bool:
-    """Return whether `first` has applied an entry of an earlier term where `second` has applied one of a later term."""
-    shared_index = min(first.applied.log_index, second.applied.log_index)
-    return first.applied.term > 0 and any(
-        fingerprint.term > first.applied.term and fingerprint.first_index <= shared_index
+    """Return whether `first` has committed an entry of an earlier term where `second` has one of a later term."""
+    first_end, second_end = first.committed or first.applied, second.committed or second.applied
+    return first_end.term > 0 and any(
+        fingerprint.term > first_end.term and fingerprint.first_index <= min(first_end.log_index, second_end.log_index)
         for fingerprint in fingerprints.decode(second.fingerprints)
     )
 

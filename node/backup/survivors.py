@@ -122,11 +122,14 @@ class StoppedNode:
         replay = self._logs.get(state.shard)
         mismatch = mismatched_index(replay.log.quarantine) if replay is not None else 0
         log = RaftLog(state.applied_index, state.applied_term, entries)
+        commit_index = min(replay.log.commit, log.last_index) if replay is not None else 0
+        has_unapplied = commit_index > state.applied_index
         return Evidence(
             Fingerprints(log, state.fingerprints).encode_recent(),
             LogPosition(state.applied_index, state.applied_term),
             fitting_index=max(state.applied_index, mismatch - 1),
             mismatched_index=mismatch,
+            committed=LogPosition(commit_index, log.entry_at(commit_index).term) if has_unapplied else None,
         )
 
     def _describe_without_log(self, state: ShardState) -> SurvivingReplica | None:

@@ -73,3 +73,8 @@ def test_a_replica_that_precedes_two_histories_cannot_get_their_votes():
     shard = survey(copy(history=FIRST), copy(history=SECOND), copy(3), REFUSING, REFUSING)
     assert not shard.can_elect
     assert survey(copy(history=FIRST), copy(history=SECOND), copy(3)).can_elect
+
+
+def test_committed_entries_show_a_second_history_before_they_are_applied():
+    killed = Evidence(FIRST.encode(), applied=LogPosition(6, 2), committed=LogPosition(8, 2))
+    assert survey(killed, copy(history=LATER_TERM)).has_two_histories

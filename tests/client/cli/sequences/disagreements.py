@@ -163,11 +163,15 @@ class DisagreementSequence(Sequence):
         shown = (await self._attempt(status, {})).document
         shard = shard or max(shown["lost_shards"])
         assert shard in shown["lost_shards"] and not shown["ready"]
-        assert shard in [entry["shard"] for entry in shown["disagreements"]]
+        is_listed = shard in [entry["shard"] for entry in shown["disagreements"]]
+        # A history with a later term wins the election, and the others give that as their quarantine's reason.
+        assert is_listed or any(
+            "acknowledged writes" in node["quarantined"].get(str(shard), "") for node in shown["nodes"]
+        )
         try:
             await cluster.up()
         except TenfoldError as error:
-            assert "have different" in error.message and "run `tenfold recover`" in error.message
+            assert "run `tenfold recover`" in error.message and ("have different" in error.message or not is_listed)
         else:
             raise AssertionError("`up` has succeeded without a leader")
         previews = [(await self._attempt(recover, {})).document]
