@@ -6,6 +6,7 @@
 - `inventory`, `contents`: which objects such a file lacks.
 - `restore`, `seed`, `installation`: build the folders of a new cluster from such a file, and move them into place.
 - `recover`, `survivors`: write such a file from the folders of the surviving nodes, and restore it in place.
+- `comparison`: which of the surviving copies differ in their data.
 - `host_survey`, `host_recovery`: the same on one surviving host of `tenfold serve`.
 - `object_view`, `survey_view`: how the commands report what is lost.
 - `postgres`: the SQL databases' part in all three.

@@ -1,6 +1,5 @@
 """When a host may be recovered, and that an interrupted recovery can be repeated. The peers are stand-ins."""
 
-import asyncio
 import itertools
 import shutil
 from functools import partial
@@ -54,8 +53,11 @@ def answer(monkeypatch):
     async def reply(replies, address, _timeout_s):
         return replies.get(address)
 
+    async def keep_status(_address, status):
+        return status
+
     monkeypatch.setattr(NodeClient, "status", staticmethod(partial(reply, statuses)))
-    monkeypatch.setattr(NodeClient, "add_digests", staticmethod(lambda _, status: asyncio.sleep(0, status)))
+    monkeypatch.setattr(NodeClient, "add_digests", staticmethod(keep_status))
     monkeypatch.setattr(NodeClient, "shard_map", staticmethod(partial(reply, maps)))
     return answer
 
