@@ -120,16 +120,18 @@ def to_thread(items, process):
 
 def anyio_threads(items, process):
     async def main():
-        while item := await anyio.to_thread.run_sync(next, items, None):
-            process(item)
-            others.append(asyncio.create_task(anyio.to_thread.run_sync(is_over.wait)))  # It occupies the idle thread.
-            await asyncio.sleep(0)
+        others, is_over = [], threading.Event()
+        try:
+            while item := await anyio.to_thread.run_sync(next, items, None):
+                process(item)
+                # This call occupies the thread that has become idle.
+                others.append(asyncio.create_task(anyio.to_thread.run_sync(is_over.wait)))
+                await asyncio.sleep(0)
+        finally:
+            is_over.set()
+            await asyncio.gather(*others)
 
-    others, is_over = [], threading.Event()
-    try:
-        asyncio.run(main())
-    finally:
-        is_over.set()
+    asyncio.run(main())
 
 
 async def main_then_task(items, process):
