@@ -14,6 +14,10 @@ from tests.cluster.raft.network import Cluster
 from tests.cluster.raft.schedule import MOVING, WEIGHTED, converge, perform, perform_out_of_step
 
 
+def with_quick_sample(seeds, quick):
+    return [pytest.param(seed, marks=() if seed in quick else pytest.mark.long) for seed in seeds]
+
+
 def drawn_limits(rng):
     return {
         "election_ticks_min": rng.choice([6, 7]),
@@ -57,7 +61,7 @@ def long_schedule(rng, seed, cluster, names):
     assert cluster.invariants.commit > 5, "the schedule hardly did anything"
 
 
-@pytest.mark.parametrize("seed", [*range(0, 40, 3), 7, 31])
+@pytest.mark.parametrize("seed", with_quick_sample([*range(0, 40, 3), 7, 31], quick=(6, 21, 27)))
 def test_invariants_hold_on_long_schedules(seed):
     rng = random.Random(seed)
     cluster = Cluster(rng.choice([3, 3, 5]), seed, thrifty=seed >= 20, **drawn_limits(rng))
@@ -65,7 +69,7 @@ def test_invariants_hold_on_long_schedules(seed):
 
 
 # In a joint configuration 9 finds elections that ask the new voters alone, 38 and 41 find such leases.
-@pytest.mark.parametrize("seed", [0, 1, 3, 4, 9, 38, 41, 100, 101, 103])
+@pytest.mark.parametrize("seed", with_quick_sample([0, 1, 3, 4, 9, 38, 41, 100, 101, 103], quick=(9, 100)))
 def test_invariants_hold_on_long_schedules_while_members_change(seed):
     rng = random.Random(f"changes {seed}")
     cluster = Cluster(rng.choice([1, 2, 3, 3, 4, 5]), seed, thrifty=seed >= 100, **drawn_limits(rng))

@@ -1,4 +1,9 @@
-"""Compares the key-value machine with a model: batches, transactions, expiry, gets and scans, across restarts."""
+"""Compares the key-value machine with a model: batches, transactions, expiry, gets and scans, across restarts.
+
+Hypothesis draws the long sequences. The quick tests run the same rules on tables of boundary cases.
+"""
+
+from itertools import product
 
 import pytest
 from hypothesis import settings
@@ -9,7 +14,15 @@ from tenfold.cluster.errors import Code
 from tenfold.node.engines.kv.machine import decode, scan_records
 from tenfold.node.replication.state_machine.horizon import read_horizon
 from tenfold.proto.gen.kv_pb2 import KvCommand, KvCompare, KvOp, KvResult, KvTransaction
-from tests.node.replication.state_machine.shard_world import KvModel, ShardWorld, drawn_limits, results_of
+from tests.node.replication.state_machine.shard_world import (
+    KvModel,
+    ShardWorld,
+    drawn_limits,
+    increment,
+    put,
+    results_of,
+    tiny,
+)
 
 KEYS = st.sampled_from([b"a", b"aa", b"ab", b"b", b"b\x00", b"\x00", b"\xff", b"\xff\xff", b"d", b"x"])
 NUMBERS = [b"%d" % number for number in (2**63 - 1, -(2**63), 2**63)]
@@ -189,3 +202,76 @@ class KvAgainstModel(RuleBasedStateMachine):
 
 TestKvAgainstModel = pytest.mark.long(KvAgainstModel.TestCase)
 TestKvAgainstModel.settings = settings(derandomize=True, deadline=None, max_examples=120, stateful_step_count=30)
+
+
+def begun(**limits):
+    comparison = KvAgainstModel()
+    comparison.begin(tiny(**limits))
+    return comparison
+
+
+OPERATIONS = [
+    put(b"a", b"new"),
+    put(b"a", b"new", ttl_ms=50),
+    increment(b"a", 0),
+    increment(b"a", 1, ttl_ms=20),
+    increment(b"a", -1, ttl_ms=50),
+    KvOp(kind=KvOp.DELETE, key=b"a"),
+    KvOp(kind=KvOp.COMPARE_AND_DELETE, key=b"a", expected_version=1),
+    *(
+        KvOp(kind=KvOp.COMPARE_AND_SET, key=b"a", expected_version=version, ttl_ms=ttl_ms)
+        for version, ttl_ms in ((0, 0), (1, 0), (1, 20), (1, 50))
+    ),
+]
+
+
+@pytest.mark.parametrize(
+    "first",
+    [put(b"b"), put(b"a", b"7", ttl_ms=50), put(b"a", b"+1"), *(put(b"a", number) for number in NUMBERS)],
+    ids=["absent", "expiring", "text", "highest", "lowest", "too-high"],
+)
+def test_each_operation_matches_the_model_alone_and_in_a_transaction(first):
+    for op, in_transaction in product(OPERATIONS, (False, True)):
+        comparison = begun()
+        comparison.batch([first])
+        if in_transaction:
+            comparison.transaction([], [op, KvOp(kind=KvOp.GET, key=b"a"), KvOp(kind=KvOp.GET, key=b"c")], [])
+        else:
+            comparison.batch([op])
+        for passed_ms in (20, 30):
+            comparison.matches_model()
+            comparison.time_passes(passed_ms)
+            comparison.expire()
+        comparison.matches_model()
+
+
+def test_each_comparison_matches_the_model():
+    comparison = begun()
+    comparison.batch([put(b"a")])
+    for target, key, (version, value) in product(
+        KvCompare.Target.values(), (b"a", b"absent"), ((0, b""), (1, b"other"), (2, b""))
+    ):
+        compare = KvCompare(target=target, key=key, version=version, value=value)
+        comparison.transaction([compare], [increment(b"then", 1)], [increment(b"else", 1)])
+
+
+@pytest.mark.parametrize("excess", [0, 1])
+def test_a_transaction_reads_up_to_the_limit_of_an_answer(excess):
+    comparison = begun(scan_bytes_max=100)
+    comparison.batch([put(b"a", bytes(100 + excess))])
+    comparison.transaction([], [put(b"b"), KvOp(kind=KvOp.GET, key=b"a")], [])
+    assert bool(comparison.world.get(b"b").version) != bool(excess)
+
+
+@pytest.mark.parametrize("has_backlog", [False, True])
+def test_each_kind_of_scan_matches_the_model(has_backlog):
+    comparison = begun(scan_keys_max=3, scan_count_keys_max=4, scan_bytes_max=100)
+    comparison.batch([put(b"a", bytes(150)), put(b"b", bytes(30)), put(b"c", bytes(30)), put(b"e"), put(b"\xff")])
+    comparison.batch([put(key, ttl_ms=1) for key in (b"\x00", b"aa", b"d", b"x")])
+    if has_backlog:
+        comparison.time_passes(1)
+        comparison.expire_and_leave_a_backlog()
+    ranges = [(b"", b""), (b"aa", b"x"), (b"b", b"b"), (b"x", b"a")]
+    contents = [(False, False), (True, False), (False, True)]
+    for (start, end), limit, reverse, (keys_only, count_only) in product(ranges, (0, 2), (False, True), contents):
+        comparison.scan(start, end, limit=limit, reverse=reverse, keys_only=keys_only, count_only=count_only)

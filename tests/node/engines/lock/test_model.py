@@ -305,15 +305,24 @@ def check_cycle(message, request):
     assert all(step[2] == following[1] for step, following in pairwise(pairs)), message
 
 
+def run_seed(seed, coverage):
+    comparison = ModelComparison(seed, coverage)
+    for number in range(STEPS_PER_SEED):
+        try:
+            comparison.step()
+        except AssertionError as error:
+            raise AssertionError(f"seed {seed}, step {number}: {error}") from error
+
+
+@pytest.mark.parametrize("seed", range(45, 49))
+def test_the_state_machine_matches_the_model_on_a_few_seeds(seed):
+    run_seed(seed, Counter())
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("first_seed", [*(pytest.param(seed, marks=pytest.mark.extended) for seed in (0, 15)), 30])
 def test_the_state_machine_matches_the_model(first_seed):
     coverage = Counter()
     for seed in range(first_seed, first_seed + 15):
-        comparison = ModelComparison(seed, coverage)
-        for number in range(STEPS_PER_SEED):
-            try:
-                comparison.step()
-            except AssertionError as error:
-                raise AssertionError(f"seed {seed}, step {number}: {error}") from error
+        run_seed(seed, coverage)
     assert not [case for case in REQUIRED_COVERAGE if not coverage[case]], coverage
