@@ -20,11 +20,10 @@ def test_encoding_round_trip(voters, learners, outgoing, version):
     assert Configuration.decode(configuration.encode()) == configuration
 
 
-@given(st.data())
-def test_malformed_encoding_is_rejected(data):
+def test_malformed_encoding_is_rejected():
     good = Configuration((1, 2, 3), (4,), (1, 2), 9).encode()
-    cut = good[: data.draw(st.integers(0, len(good) - 1))]
-    for bad in (cut, good + b"\0", b"\2" + good[1:]):
+    cuts = [good[:size] for size in range(len(good))]
+    for bad in (*cuts, good + b"\0", b"\2" + good[1:]):
         with pytest.raises(ValueError, match="configuration"):
             Configuration.decode(bad)
 

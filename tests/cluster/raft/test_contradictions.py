@@ -60,3 +60,16 @@ def test_a_majority_cannot_elect_a_replica_that_lacks_what_a_peer_has_committed(
     solo.time_out()
     solo.step(PRE_VOTE_REPLY, term=2)
     assert solo.core.role is role
+
+
+def test_an_earlier_term_at_the_last_compacted_entry_is_a_contradiction():
+    solo = Solo(2, 2, 2, commit=3, applied=3)
+    solo.core.compact(3)
+    with pytest.raises(Contradiction, match="acknowledged writes are lost"):
+        solo.step(APPEND, term=3, index=3, log_term=1)
+
+
+def test_the_leader_of_a_later_term_is_no_second_leader():
+    solo = Solo(1)
+    solo.step(HEARTBEAT, 2)
+    assert solo.core.wants_snapshot(solo.message(SNAPSHOT, 3, term=2, index=9, log_term=2))

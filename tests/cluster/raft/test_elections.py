@@ -9,10 +9,10 @@ import pytest
 
 from tenfold.cluster.raft.election import FAST_RETRIES_MAX
 from tenfold.cluster.raft.messages import MessageKind, NotLeader
-from tenfold.cluster.raft.state import NEVER
+from tenfold.cluster.raft.state import CONGESTED_TIMEOUTS, NEVER, REPLIES
 from tenfold.cluster.types import Role
 from tests.cluster.raft.network import LEADER_KINDS, Cluster, entry
-from tests.cluster.raft.solo import Solo, entries, leading
+from tests.cluster.raft.solo import Solo, entries, leading, of
 
 
 def test_follower_draws_a_new_timeout_on_each_message_from_the_leader():
@@ -54,6 +54,15 @@ def test_votes_go_to_logs_that_are_up_to_date(kind, index, log_term, granted):
     assert solo.core.term == (5 if kind == MessageKind.VOTE else 2)
 
 
+def test_a_vote_in_a_known_term_is_durable_before_it_is_sent():
+    """Paper, figure 2. The term is stored already, so the vote alone must cause the write."""
+    solo = Solo(term=4)
+    solo.core.step(solo.message(MessageKind.VOTE, 3))
+    ready = solo.ready()
+    assert ready.must_sync and (ready.hard_state.term, ready.hard_state.vote) == (4, 3)
+    assert not ready.messages_now and [reply.reject for reply in ready.messages_after] == [False]
+
+
 def test_a_candidate_yields_to_the_leader_of_its_term():
     """Paper 5.2: AppendEntries of a current leader turns a candidate back."""
     solo = Solo()
@@ -80,6 +89,36 @@ def test_stale_request_is_rejected_with_the_current_term(kind, answer):
     assert (reply.kind, reply.term, reply.reject) == (answer, 2, True)
     assert solo.core.leader == 0 and solo.core.role is Role.FOLLOWER
     assert solo.terms() == [1, 2]
+
+
+@pytest.mark.parametrize("kind", sorted(REPLIES))
+def test_a_stale_reply_is_not_answered(kind):
+    assert Solo(1, 2).step(kind, term=1) == []
+
+
+def test_a_pre_vote_of_an_earlier_term_is_told_the_current_one():
+    (reply,) = Solo(1, 3).step(MessageKind.PRE_VOTE, term=2, index=9, log_term=1)
+    assert (reply.kind, reply.term, reply.reject) == (MessageKind.PRE_VOTE_REPLY, 3, True)
+
+
+def test_a_deposed_leader_sends_nothing_more_in_its_term():
+    solo = leading()
+    solo.core.tick(solo.core.settings.heartbeat_ticks)
+    assert solo.step(MessageKind.APPEND_REPLY, term=9, reject=True) == []
+
+
+@pytest.mark.parametrize(("reject", "role"), [(False, Role.CANDIDATE), (True, Role.FOLLOWER)])
+def test_a_change_of_role_restarts_the_election_timer(reject, role):
+    """Paper 5.2: an election gets a whole timeout, however long the pre-vote took."""
+    solo = Solo(1)
+    almost_timeout = solo.core.settings.election_ticks_min - 1
+    for _ in range(5):  # Each attempt draws other timeouts.
+        while solo.core.role is not Role.PRE_CANDIDATE:
+            solo.run(1)
+        solo.run(almost_timeout)
+        solo.step(MessageKind.PRE_VOTE_REPLY, term=solo.core.term + 1, reject=reject)
+        solo.run(almost_timeout)
+        assert solo.core.role is role
 
 
 def test_rejected_pre_candidate_learns_the_term():
@@ -215,6 +254,27 @@ def test_a_leader_that_was_stalled_does_not_claim_that_its_commit_index_is_recen
     assert {message.hint_index for message in leader.sync()} == {NEVER}
 
 
+@pytest.mark.parametrize(("congested_ticks", "timeouts"), [(None, 1), (10, 2), (1000, CONGESTED_TIMEOUTS)])
+def test_a_leader_without_a_quorum_steps_down_later_while_there_is_congestion(congested_ticks, timeouts):
+    """Thesis 6.2. Followers wait as much longer, so they do not replace it meanwhile."""
+    solo = leading()
+    core = solo.core
+    solo.run(1)
+    if congested_ticks:
+        core.note_congestion(congested_ticks)
+    solo.run(timeouts * core.settings.election_ticks_min - 2)
+    assert core.role is Role.LEADER
+    solo.run(2)
+    assert core.role is Role.FOLLOWER
+
+
+def test_a_leader_steps_down_on_request_without_a_write():
+    solo = leading()
+    solo.core.step_down()
+    assert (solo.core.role, solo.core.leader, solo.core.term) == (Role.FOLLOWER, 0, 1)
+    assert not solo.core.accepts_proposals() and not solo.core.has_ready()
+
+
 def test_misaddressed_messages_are_dropped():
     """Messages to another replica id, or from the replica itself, are dropped."""
     solo = Solo(1)
@@ -233,8 +293,10 @@ def test_failed_transfer_is_abandoned():
     solo = leading()
     solo.core.transfer_leadership(3)
     solo.run(solo.core.settings.election_ticks_min - 1, 2)
-    assert solo.core.transferring == 3
+    assert solo.core.transferring == 3 and not solo.core.accepts_proposals()
+    solo.core.transfer_leadership(3)  # Asking again does not prolong it.
     solo.run(1, 2)
+    assert solo.core.accepts_proposals()
     assert solo.core.transferring == 0 and solo.core.propose([entry()]) == 2
 
 
@@ -247,3 +309,11 @@ def test_only_a_leader_transfers_and_only_to_a_voter():
     assert solo.core.transferring == 0
     with pytest.raises(AssertionError, match="no voter"):
         solo.core.transfer_leadership(9)
+
+
+def test_a_transfer_frees_the_voters_from_their_promise():
+    """Thesis 3.10: the leader has given up its lease, so a second election need not wait if the first one fails."""
+    solo = Solo(1, voters=5)
+    solo.step(MessageKind.HEARTBEAT, 2)
+    solo.step(MessageKind.VOTE, 3, term=2, index=1, log_term=1, flag=True)
+    assert not solo.step(MessageKind.PRE_VOTE, 4, term=3, index=1, log_term=1)[0].reject

@@ -116,3 +116,34 @@ def test_a_leader_sends_fingerprints_only_while_they_change_and_after_a_reconnec
     leader.core.peer_reconnected(2)
     leader.core.ping_followers()
     assert [heartbeat.receiver for heartbeat in of(leader.sync(), HEARTBEAT) if heartbeat.fingerprints] == [2]
+
+
+def test_heartbeats_do_not_repeat_the_fingerprints():
+    leader = leading()
+    leader.core.ping_followers()
+    leader.sync()
+    leader.core.ping_followers()
+    assert [heartbeat.fingerprints for heartbeat in of(leader.sync(), HEARTBEAT)] == [b"", b""]
+
+
+def test_the_same_entries_at_other_indexes_conflict():
+    ours, theirs = entries(1, 2), entries(1, 1, 2)
+    theirs[-1].payload = ours[-1].payload
+    assert fingerprints_of(ours).first_conflict(fingerprints_of(theirs).encode_recent()) == 2
+
+
+def test_only_the_first_entries_of_a_term_change_what_is_stored():
+    """A term whose beginning was compacted by an earlier release has no fingerprint."""
+    history = entries(*TERMS)
+    fingerprints = Fingerprints(RaftLog(1, 1, history[1:]))
+    changes = [entry.index for entry in history[1:] if fingerprints.note_applied(entry)]
+    assert changes == [*range(3, 3 + ENTRIES_PER_FINGERPRINT), 9, 10]
+
+
+def test_a_fingerprint_that_an_earlier_release_left_unfinished_does_not_conflict():
+    """That release has applied and compacted more of the term's entries without storing their checksums."""
+    history = entries(*TERMS)
+    stored = fingerprints_of(history, applied=3).encode_applied()
+    for base in (4, 5):
+        fingerprints = Fingerprints(RaftLog(base, 2, history[base:]), stored)
+        assert not fingerprints.first_conflict(fingerprints_of(history).encode_recent())

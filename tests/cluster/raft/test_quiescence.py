@@ -5,7 +5,7 @@ import pytest
 from tenfold.cluster.raft.messages import MessageKind
 from tenfold.cluster.types import Role
 from tests.cluster.raft.network import Cluster
-from tests.cluster.raft.solo import Solo, entries
+from tests.cluster.raft.solo import Solo, entries, leading, of
 
 
 def silent(cluster):
@@ -123,3 +123,36 @@ def test_leader_survives_lost_quiesce_heartbeats():
     cluster.run(60)
     assert cluster[1].role is Role.LEADER and cluster[1].term == 1
     assert silent(cluster) == [True] * 3
+
+
+def quiescent_follower(sender=2):
+    solo = Solo(1, commit=1)
+    solo.step(MessageKind.HEARTBEAT, sender, commit=1, flag=True)
+    assert solo.core.quiescent
+    return solo
+
+
+def test_no_quiescence_while_a_follower_answers_but_lacks_entries():
+    solo = leading(2)
+    solo.run(3 * solo.core.settings.idle_ticks, 2, 3)
+    assert not solo.core.quiescent
+
+
+@pytest.mark.parametrize(("leader", "candidate", "is_told"), [(2, 9, True), (2, 3, False), (9, 9, False)])
+def test_a_follower_that_a_stranger_wakes_tells_its_leader(leader, candidate, is_told):
+    """A member can reach the leader by itself. So can a leader that this replica's configuration does not list yet."""
+    sent = quiescent_follower(leader).step(MessageKind.PRE_VOTE, candidate, term=2)
+    assert bool(of(sent, MessageKind.HEARTBEAT_REPLY, leader)) is is_told
+
+
+def test_a_dormant_replica_has_no_leader_to_tell():
+    solo = Solo(1)
+    solo.core.sleep_until_woken()
+    assert [reply.receiver for reply in solo.step(MessageKind.PRE_VOTE, 9, term=2)] == [9]
+
+
+def test_a_request_to_campaign_starts_the_timers():
+    """It is refused because of the promise, which only ticks can end."""
+    solo = quiescent_follower()
+    solo.core.campaign()
+    assert of(solo.time_out(), MessageKind.PRE_VOTE)

@@ -105,12 +105,14 @@ def test_no_lease_during_or_after_a_failed_transfer():
     solo = leading(2)
     assert solo.lease() == 1
     solo.core.transfer_leadership(3)
-    assert solo.lease() is None
+    assert solo.lease() is None and solo.core.transfer_sent is False
     solo.sync()
     solo.acknowledge(3)
     solo.run(solo.core.settings.election_ticks_min, 2)
     assert solo.core.role is Role.LEADER and not solo.core.transferring
-    assert solo.lease() is None
+    assert solo.lease() is None and solo.core.transfer_sent and not solo.core.leads_undisturbed(solo.core.term)
+    solo.core.step_down()
+    assert not solo.core.transfer_sent
 
 
 def test_no_lease_from_before_quiescence():
@@ -136,3 +138,54 @@ def test_late_transfer_vote_does_not_cancel_a_new_promise():
     solo.sync()
     assert solo.step(MessageKind.VOTE, 3, term=3, index=9, log_term=2) == []
     assert solo.core.term == 2
+
+
+def test_no_lease_before_the_first_commit_of_the_term():
+    """Thesis 6.4, step 1: the commit index of a new leader may be below that of its predecessor."""
+    solo = Solo(1, 1)
+    solo.keep_lease()
+    solo.become_leader()
+    solo.answer(2, 3)
+    assert solo.lease() is None
+    solo.acknowledge(2)
+    assert solo.lease() == 3
+
+
+def test_messages_ask_for_a_promise_exactly_while_the_leader_may_use_a_lease():
+    solo = Solo(heartbeat_ticks=1, idle_ticks=100)
+    solo.become_leader()
+    solo.acknowledge(2, 3)
+    solo.core.lease_read_index()
+    held = []
+    for _ in range(solo.core.settings.lease_ticks + 1):
+        solo.core.tick()
+        (heartbeat,) = of(solo.sync(), MessageKind.HEARTBEAT, 2)
+        solo.answer(2)
+        held.append(solo.lease() is not None)
+        assert heartbeat.leaseless != held[-1]
+    assert held[0] and not held[-1]
+
+
+def test_a_ping_is_answered_only_by_a_reply_to_it():
+    solo = leading()
+    stamp = solo.core.ping_followers()
+    solo.sync()
+    solo.answer(2)
+    assert [solo.core.answered_since(peer, stamp) for peer in (2, 3, 9)] == [True, False, False]
+
+
+def test_a_follower_has_answered_lately_for_one_election_timeout():
+    solo = leading(2)
+    assert not solo.core.answered_lately(3)
+    solo.answer(3)
+    solo.run(solo.core.settings.election_ticks_min, 2)
+    assert solo.core.answered_lately(3)
+    solo.run(1, 2)
+    assert not solo.core.answered_lately(3)
+
+
+def test_a_new_shard_counts_no_follower_as_having_answered():
+    solo = Solo()
+    solo.core.campaign(force=True)
+    solo.step(MessageKind.VOTE_REPLY)
+    assert [solo.core.answered_lately(member) for member in (1, 2, 3)] == [True, False, False]

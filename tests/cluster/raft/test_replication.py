@@ -33,7 +33,7 @@ def test_appends_leave_before_the_sync_and_the_leader_counts_itself_after_it():
     for peer, commit in ((2, 1), (3, 2)):
         solo.core.step(solo.message(MessageKind.APPEND_REPLY, peer, index=2))
         assert solo.core.commit_index == commit
-    assert not solo.ready().committed
+    assert not solo.core.has_ready() and not solo.ready().committed
     solo.core.persisted(2, 1)
     assert [e.index for e in solo.ready().committed] == [2]
 
@@ -164,6 +164,73 @@ def test_byte_limits_apply_to_messages_and_window():
     solo.core.propose([entry(b"x" * size) for size in (100, 100, 100, 4000, 100)])
     assert [len(m.entries) for m in of(solo.sync(), MessageKind.APPEND, 2)] == [2, 1, 1]
     assert [len(m.entries) for m in solo.acknowledge(2, index=5)] == [1]
+
+
+def test_a_window_that_is_exactly_full_is_closed():
+    solo = leading(append_entries_max=1, inflight_bytes_max=200)
+    solo.core.propose([entry(b"x" * 100) for _ in range(3)])
+    assert len(of(solo.sync(), MessageKind.APPEND, 2)) == 2
+
+
+def appended_after(messages, receiver=2):
+    """Return the index before each append to a follower."""
+    return [message.index for message in of(messages, MessageKind.APPEND, receiver)]
+
+
+def test_a_lost_append_is_sent_again_with_an_empty_window():
+    """Paper 5.3: the follower rejects the next one, which shows the gap."""
+    solo = leading(append_entries_max=1, inflight_messages_max=2)
+    solo.core.propose([entry() for _ in range(5)])
+    assert appended_after(solo.sync()) == [1, 2]
+    assert appended_after(solo.step(MessageKind.APPEND_REPLY, reject=True, index=2, hint_index=1, hint_term=1)) == [1]
+    assert appended_after(solo.acknowledge(2, index=2)) == [2, 3]
+
+
+def test_a_late_rejection_does_not_disturb_a_probe_or_the_pipeline():
+    solo = Solo(1, 1, 1)
+    solo.become_leader()
+    rejection = {"reject": True, "index": 3, "hint_index": 1, "hint_term": 1}
+    assert appended_after(solo.step(MessageKind.APPEND_REPLY, **rejection)) == [1]
+    assert appended_after(solo.step(MessageKind.APPEND_REPLY, **rejection)) == []
+    solo.acknowledge(2, index=3)
+    solo.step(MessageKind.APPEND_REPLY, **rejection)
+    assert solo.core.member_status(2).state is ProgressState.REPLICATE
+
+
+def test_an_append_counts_as_lost_only_once_a_later_heartbeat_is_answered():
+    solo = leading()
+    core = solo.core
+    core.tick(core.settings.heartbeat_ticks)
+    core.propose([entry()])
+    (early,) = of(solo.sync(), MessageKind.HEARTBEAT, 2)
+    assert solo.step(MessageKind.HEARTBEAT_REPLY, context=early.context) == []
+    core.ping_followers()
+    (late,) = of(solo.sync(), MessageKind.HEARTBEAT, 2)
+    assert appended_after(solo.step(MessageKind.HEARTBEAT_REPLY, context=late.context)) == [1]
+
+
+def test_a_follower_that_has_everything_causes_no_work():
+    solo = leading()
+    core = solo.core
+    core.peer_reconnected(2)
+    assert not core.has_ready()
+    core.ping_followers()
+    for heartbeat in solo.sync():
+        core.step(solo.message(MessageKind.HEARTBEAT_REPLY, heartbeat.receiver, context=heartbeat.context))
+    assert not core.has_ready()
+
+
+def test_a_reply_that_opens_the_window_or_answers_a_probe_is_not_deferred():
+    solo = leading(2, append_entries_max=1, inflight_messages_max=1)
+    reply = solo.message(MessageKind.APPEND_REPLY, 3, index=1)
+    solo.core.peer_reconnected(2)
+    assert not solo.core.may_wait(solo.message(MessageKind.APPEND_REPLY, 2, index=1))
+    solo.core.step(reply)
+    assert solo.core.may_wait(reply)
+    assert not solo.core.may_wait(solo.message(MessageKind.PRE_VOTE, 3)), "a request is never deferred"
+    solo.core.propose([entry(), entry()])
+    solo.sync()
+    assert not solo.core.may_wait(reply)
 
 
 def test_an_unreachable_follower_gets_one_probe():

@@ -2,10 +2,11 @@
 
 import pytest
 
+from tenfold.cluster.raft.configuration import Configuration
 from tenfold.cluster.raft.messages import MessageKind
 from tenfold.cluster.raft.progress import ProgressState
 from tests.cluster.raft.network import Cluster, entry
-from tests.cluster.raft.solo import Solo, entries, of
+from tests.cluster.raft.solo import Solo, entries, leading, of
 
 
 def test_one_snapshot_at_a_time_and_only_to_a_responsive_follower():
@@ -208,3 +209,80 @@ def test_entries_are_kept_for_a_follower_that_answers_but_lags():
     load(4)
     solo.acknowledge(3, index=8)
     assert load(20) == 8
+
+
+def test_the_driver_learns_who_is_catching_up_and_how_fast():
+    solo, load = led()
+    core = solo.core
+    load(20)
+    assert core.followers_catching_up().keys() == {3}
+    core.snapshot_finished(3, 7, True)
+    solo.acknowledge(3, index=7)
+    solo.acknowledge(3, index=9)
+    assert core.followers_catching_up()[3].acknowledged_bytes == core.log.size_of(8, 10)
+    assert core.member_status(2).acknowledged_bytes == 0
+    solo.acknowledge(3)
+    assert not core.followers_catching_up() and not leading().core.followers_catching_up()
+
+
+def test_a_follower_that_compaction_has_passed_retains_nothing():
+    solo, load = led(log_bytes_retained_max=20 * 136)
+    base = load(25)
+    assert not solo.core.followers_catching_up()
+    assert load(10) >= base + 8
+
+
+def test_the_probe_after_a_snapshot_continues_at_its_index():
+    """The follower's reply to the snapshot is lost, and it needs no second one."""
+    solo, load = led()
+    load(1)
+    solo.core.snapshot_finished(3, 7, True)
+    solo.core.tick(solo.core.settings.heartbeat_ticks)
+    (heartbeat,) = of(solo.sync(), MessageKind.HEARTBEAT, 3)
+    assert (heartbeat.log_term, heartbeat.commit) == (0, 0), "what it had before is compacted"
+    (probe,) = solo.step(MessageKind.HEARTBEAT_REPLY, 3, context=heartbeat.context)
+    assert (probe.kind, probe.index) == (MessageKind.APPEND, 7)
+
+
+def test_an_acknowledged_snapshot_resumes_appends_whatever_the_driver_reports_later():
+    solo, load = led()
+    load(1)
+    assert of(solo.acknowledge(3, index=7), MessageKind.APPEND, 3)
+    solo.core.snapshot_finished(3, 7, False)
+    assert solo.core.member_status(3).state is ProgressState.REPLICATE
+
+
+def test_a_repeated_rejection_starts_no_second_snapshot():
+    solo, _ = led()
+    for index in range(7):
+        solo.core.step(solo.message(MessageKind.APPEND_REPLY, 3, index=index, reject=True))
+        assert not solo.core.has_ready()
+    assert solo.core.member_status(3).is_receiving_snapshot
+
+
+def compacted_past_a_full_window():
+    """Return a leader that has sent entry 2 to follower 3, and has compacted the next one before any reply."""
+    solo = leading(inflight_messages_max=1)
+    for _ in range(2):
+        solo.core.propose([entry()])
+        solo.sync()
+        solo.acknowledge(2)
+    solo.core.compact(2)
+    assert not solo.core.member_status(3).is_behind_log
+    solo.core.compact(3)
+    assert solo.core.member_status(3).is_behind_log
+    return solo
+
+
+def test_a_follower_whose_next_entry_is_compacted_gets_a_snapshot_and_retains_nothing_before():
+    solo = compacted_past_a_full_window()
+    solo.core.step(solo.message(MessageKind.APPEND_REPLY, 3, index=2))
+    assert not solo.core.followers_catching_up()
+    assert [message.kind for message in solo.sync()] == [MessageKind.SNAPSHOT]
+
+
+def test_a_removed_follower_gets_no_snapshot():
+    solo = compacted_past_a_full_window()
+    solo.core.propose_configuration(Configuration((1, 2), (), (1, 2, 3), 1))
+    sent = solo.sync() + solo.acknowledge(2) + solo.acknowledge(2)
+    assert solo.core.commit_index == 5 and not of(sent, MessageKind.SNAPSHOT)

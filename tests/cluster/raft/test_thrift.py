@@ -4,7 +4,7 @@ import pytest
 
 from tenfold.cluster.raft.configuration import Configuration
 from tenfold.cluster.raft.messages import MessageKind
-from tenfold.cluster.raft.thrift import LOST_MAX, RACE_EVERY
+from tenfold.cluster.raft.thrift import LOST_MAX, RACE_EVERY, is_race_next, race_next
 from tests.cluster.raft.network import entry
 from tests.cluster.raft.solo import leading, of
 
@@ -170,3 +170,41 @@ def test_follower_that_has_the_overdue_entry_is_not_suspected():
     immediate_receivers(solo)
     solo.acknowledge(3)
     assert report_overdue(solo) == [] and immediate_receivers(solo) == [3]
+
+
+def test_a_follower_that_is_probed_is_not_in_the_front():
+    solo = led(3, 2)
+    solo.core.peer_reconnected(3)
+    tick(solo)
+    assert solo.core.front == (2,)
+
+
+def test_a_follower_that_has_been_silent_for_an_election_timeout_is_not_in_the_front():
+    solo = led(3, 2, idle_ticks=100)
+    solo.run(solo.core.settings.election_ticks_min, 2)
+    assert solo.core.front == (2,)
+
+
+def test_a_deferred_follower_keeps_its_pipeline_and_its_replies_start_no_round():
+    solo = led(3, 2)
+    immediate_receivers(solo)
+    solo.core.ping_followers()
+    (heartbeat,) = of(solo.sync(), MessageKind.HEARTBEAT, 2)
+    reply = solo.message(MessageKind.HEARTBEAT_REPLY, 2, context=heartbeat.context)
+    assert solo.core.may_wait(reply)
+    solo.core.step(reply)
+    assert not solo.core.has_ready() and tick(solo) == {2: 1}
+
+
+def test_an_unfinished_race_is_not_replaced_by_the_next():
+    solo = led(3, 2)
+    race_next(solo.core)
+    assert is_race_next(solo.core) and immediate_receivers(solo) == [2, 3]
+    assert all(immediate_receivers(solo) == [3] for _ in range(RACE_EVERY + 1))
+
+
+def test_no_race_is_next_without_a_front():
+    solo = led(3, 2)
+    race_next(solo.core)
+    solo.core.peer_disconnected(3)
+    assert not is_race_next(solo.core)

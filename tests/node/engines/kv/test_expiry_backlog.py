@@ -41,6 +41,7 @@ def test_gets_and_dumps_do_not_return_it(restarts):
     if restarts:
         world.restart()
     assert world.get(KEY).version == world.follower.get(KEY).version == 0
+    assert world.get(b"a").version == world.get(b"m").version == 1
     assert [key for key, _ in machine.scan_records(world.views["kv"])] == [b"a", b"m"]
 
 
@@ -49,6 +50,14 @@ def test_a_scan_skips_a_limited_number_of_expired_keys_in_each_page(reverse):
     pages = read_pages(world_with_backlog(), reverse=reverse)
     assert [item.key for page in pages for item in page.items] == sorted([b"a", b"m"], reverse=reverse)
     assert len(pages) == 3
+
+
+def test_a_page_ends_after_skipping_too_many_bytes_of_expired_values():
+    world = ShardWorld(replace(LIMITS, scan_count_keys_max=100, scan_bytes_max=100))
+    world.batch(*(put(b"k%d" % number, bytes(1000), ttl_ms=10) for number in range(4)))
+    world.time_ms += 10
+    world.pulse(expires_all=True)
+    assert [page.count for page in read_pages(world)] == [0, 0, 0]
 
 
 @pytest.mark.parametrize("subtracted_max", [2, 100])

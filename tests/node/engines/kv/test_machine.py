@@ -9,7 +9,8 @@ from tenfold.cluster.formats.kv_puts import BULK_DECODE_OPS_MIN, decode_puts, en
 from tenfold.cluster.limits import DEFAULT
 from tenfold.node.engines.kv.machine import event_message
 from tenfold.proto.gen.entry_pb2 import Request
-from tenfold.proto.gen.kv_pb2 import KvCommand, KvTransaction
+from tenfold.proto.gen.kv_pb2 import KvCommand, KvEvent, KvGet, KvOp, KvQuery, KvTransaction
+from tenfold.proto.gen.reset_pb2 import RestoredRows, ShardWipe
 from tests.node.replication.state_machine.shard_world import ShardWorld, increment, kv_request, put, tiny
 
 
@@ -105,3 +106,45 @@ def test_an_unreadable_command_in_the_log_stops_the_replica():
     world = ShardWorld(tiny())
     with pytest.raises(Exception, match="parsing"):
         world.entry(Request(capability="kv", body=b"\xff\xff"))
+
+
+@pytest.mark.parametrize(("value_bytes", "count"), [(0, 3), (60, 1), (200, 1)])
+def test_a_get_returns_the_keys_that_fit_and_at_least_one(value_bytes, count):
+    world = ShardWorld(tiny(scan_bytes_max=100))
+    keys = [b"a", b"b", b"c"]
+    world.batch(*(put(key, bytes(value_bytes)) for key in keys))
+    answer = world.applier.query("kv", KvQuery(get=KvGet(keys=keys)))
+    assert ([item.key for item in answer.items], answer.more) == (keys[:count], count < len(keys))
+
+
+def test_a_write_that_knows_the_old_expiry_leaves_no_entry_for_it():
+    world = ShardWorld(tiny())
+    version = world.batch(put(b"k", ttl_ms=10))[0].version
+    world.batch(KvOp(kind=KvOp.COMPARE_AND_SET, key=b"k", expected_version=version))
+    assert len(world.views["kv"].pairs) == 1
+
+
+def test_an_unconditional_delete_of_a_missing_key_is_remembered_for_a_write_back_cache():
+    world = ShardWorld(tiny())
+    world.batch(KvOp(kind=KvOp.DELETE, key=b"a"), KvOp(kind=KvOp.COMPARE_AND_DELETE, key=b"b"))
+    assert list(world.applier.machines["kv"].missed_deletions) == [(world.index, b"a")]
+
+
+def reset(world, **fields):
+    world.entry(Request(capability="reset", body=ShardWipe(**fields).SerializeToString()))
+
+
+def test_a_wipe_forgets_the_keys_and_a_restore_brings_them_back_with_their_versions_and_expiry():
+    world = ShardWorld(tiny(scan_count_keys_max=9))
+    version = world.batch(put(b"large", bytes(500), ttl_ms=10))[0].version
+    rows = world.views["kv"].pairs
+    assert world.scan(count_only=True).count == 1
+
+    reset(world, batch_bytes=10**6)
+    assert world.scan(count_only=True).count == 0 and world.applier.due_ms() is None
+
+    reset(world, restored=RestoredRows(machine="kv", keys=rows, values=rows.values()))
+    assert (world.get(b"large").version, world.scan(count_only=True).count) == (version, 1)
+    assert world.applier.due_ms() == world.time_ms + 10
+    ((index, _, key, event),), _ = world.applier.feed.read(world.index - 1, b"", b"", 4096, "kv")
+    assert event_message(index, key, event) == KvEvent(kind=KvEvent.PUT, key=key, value=bytes(500), version=world.index)

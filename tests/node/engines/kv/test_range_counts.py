@@ -31,7 +31,7 @@ def count_in_pages(counts, view, start, end, reads_max):
     return total
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 10))])
 def test_counts_and_ranks_match_a_set_after_random_writes(seed):
     random = Random(seed)
     view = SetView()
@@ -59,6 +59,16 @@ def test_a_second_count_reads_only_the_changed_range_and_the_ends(start, end, ex
     view.reads = 0
     assert counts.count(view, start, end, math.inf).keys == expected + 1
     assert view.reads < 3 * RANGE_KEYS_MAX
+
+
+def test_a_count_without_new_writes_reads_nothing():
+    view = SetView([b"a", b"b"])
+    counts = RangeCounts(b"d", b"e")
+    for written in ([], [b"a"], []):
+        counts.invalidate(written)
+        view.reads = 0
+        assert counts.count(view, b"d", b"e", math.inf).keys == 2
+    assert view.reads == 0
 
 
 def test_the_cache_does_not_grow_while_the_keys_move_on():

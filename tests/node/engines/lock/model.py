@@ -182,9 +182,11 @@ class LockModel:
         if request.lease not in self.leases:
             return LockResult()
         removed = [claim for claim in self.claims if claim.lease == request.lease]
-        if request.unclean:
+        if request.unclean or request.expired:
             self.start_delays(removed, now_ms)
         self.events |= {(claim.lease, claim.attempt): (LockEvent.CANCELLED, 0) for claim in removed if not claim.token}
+        if request.expired:
+            self.events |= {(claim.lease, claim.attempt): (LockEvent.LOST, claim.token) for claim in removed}
         self.remove(removed)
         del self.leases[request.lease]
         for name in {claim.name for claim in removed}:
@@ -272,10 +274,12 @@ class LockModel:
             if claim.token and claim.delay_ms:
                 self.delays[claim.name] = max(self.delays.get(claim.name, 0), now_ms + claim.delay_ms)
 
-    def has_due_deadline(self, now_ms):
-        ends = [
+    def deadlines(self):
+        return [
             *self.leases.values(),
             *self.delays.values(),
             *(claim.until_ms for claim in self.claims if not claim.token),
         ]
-        return any(end_ms <= now_ms for end_ms in ends)
+
+    def has_due_deadline(self, now_ms):
+        return any(end_ms <= now_ms for end_ms in self.deadlines())

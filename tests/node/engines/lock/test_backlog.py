@@ -6,7 +6,9 @@ import pytest
 
 from tenfold.cluster.errors import Code
 from tenfold.cluster.limits import DEFAULT
+from tenfold.node.engines.dump_source import DumpSource
 from tenfold.node.engines.lock import queries
+from tenfold.node.engines.lock.dump import dump
 from tenfold.node.replication.state_machine.horizon import HORIZON_KEY
 from tenfold.proto.gen.lock_pb2 import (
     EXCLUSIVE,
@@ -66,6 +68,54 @@ def test_queries_show_no_holder(monkeypatch):
     second = shard.applier.query("lock", LockQuery(list=LockList(start=first.next)))
     assert [(len(page.locks), page.more) for page in (first, second)] == [(0, True), (0, False)]
     assert not release(shard, HOLDER, "z").released
+
+
+def test_a_lock_with_waiters_shows_its_expired_holder_until_the_grant_is_committed():
+    """Otherwise it would look free although a newcomer cannot have it."""
+    (lock,) = shard_with_backlog(has_waiter=True).applier.query("lock", LockQuery(get="z")).locks
+    assert (lock.holders_count, lock.waiters_count) == (1, 1)
+
+
+async def test_a_dump_has_only_the_holders_that_have_not_expired():
+    shard = shard_with_backlog()
+    acquire(shard, 500, "live", metadata=b"holder")
+    acquire(shard, 501, "live", metadata=b"waiter")
+    source = DumpSource(host=None, replicas=[shard])
+    assert [(record.key, record.value) async for record in dump(source)] == [("live", "holder")]
+
+
+def test_a_lease_that_expires_at_the_horizon_cannot_be_ended_cleanly():
+    shard = shard_with_backlog(delay_ms=500)
+    assert not shard.locked(end_lease=LockEndLease(lease=HOLDER)).released
+    assert acquire(shard, OTHER, "z", wait_ms=0).delay_remaining_ms == 500
+
+
+def small_pulse_after(shard, elapsed_ms):
+    """Return the events of attempts that the pulse has caused, as kind and lease."""
+    shard.time_ms += elapsed_ms
+    shard.pulse(keys_max=1, expires_all=True)
+    return [(event.kind, event.lease) for event in shard.lock_events() if event.lease >= 500]
+
+
+def test_waits_that_begin_during_a_backlog_end_on_time():
+    """One waiter times out. The next is served when the holder's lease and then its lock-delay have ended."""
+    shard = shard_with_backlog()
+    assert small_pulse_after(shard, 0) == []
+    acquire(shard, 500, "new", ttl_ms=200, delay_ms=100)
+    acquire(shard, 501, "new", wait_ms=100)
+    acquire(shard, 502, "new")
+    events = [small_pulse_after(shard, 100) for _ in range(3)]
+    assert events == [[(LockEvent.TIMED_OUT, 501)], [(LockEvent.LOST, 500)], [(LockEvent.GRANTED, 502)]]
+    assert HORIZON_KEY in shard.views["lock"].pairs
+
+
+def test_a_pulse_serves_only_as_many_contended_locks_as_its_size_allows():
+    shard = shard_with_backlog()
+    for lease, name in ((500, "first"), (510, "second")):
+        acquire(shard, lease, name)
+        acquire(shard, lease + 1, name, wait_ms=100)
+    events = [small_pulse_after(shard, elapsed_ms) for elapsed_ms in (100, 0)]
+    assert events == [[(LockEvent.TIMED_OUT, 501)], [(LockEvent.TIMED_OUT, 511)]]
 
 
 def test_the_lock_delay_still_applies():

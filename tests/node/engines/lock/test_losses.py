@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from structlog.testing import capture_logs
 
-from tenfold.node.engines.lock.losses import WINDOW_S, LossLog
+from tenfold.node.engines.lock.losses import LOGGED_PER_WINDOW_MAX, WINDOW_S, LossLog
 from tenfold.node.engines.lock.table import EXPIRED_REASON
 from tenfold.proto.gen.lock_pb2 import LockEvent
 
@@ -25,3 +25,11 @@ async def test_a_flood_of_expiries_is_counted_and_waiters_are_left_out():
         losses.add(1, [expiry(20)])
     assert [line.get("fencing_token") for line in lines] == [1, 2, 3, 4, 5, None, 20]
     assert lines[5]["count"] == 3
+
+
+@pytest.mark.virtual_time
+async def test_nothing_is_reported_as_omitted_if_every_loss_was_logged():
+    with capture_logs() as lines:
+        LossLog().add(1, map(expiry, range(1, LOGGED_PER_WINDOW_MAX + 1)))
+        await asyncio.sleep(WINDOW_S + 1)
+    assert len(lines) == LOGGED_PER_WINDOW_MAX

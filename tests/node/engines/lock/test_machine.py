@@ -7,12 +7,16 @@ import pytest
 from tenfold.cluster.errors import Code
 from tenfold.cluster.limits import DEFAULT
 from tenfold.node.engines.lock.records import Claim, Lock
+from tenfold.proto.gen.entry_pb2 import Request
+from tenfold.proto.gen.reset_pb2 import ShardWipe
+from tenfold.cluster.pieces import run_at_once
 from tenfold.proto.gen.lock_pb2 import (
     SEMAPHORE,
     SHARED,
     LockEdges,
     LockEndLease,
     LockEvent,
+    LockForceRelease,
     LockList,
     LockQuery,
     LockRelease,
@@ -124,6 +128,116 @@ def test_edges_name_the_holders_that_must_release():
     assert shard.lock_events()[0].reason == "a: w2 -> w1, b: w1 -> w2"
 
 
+def state_of(shard, name="a"):
+    return shard.applier.query("lock", LockQuery(get=name)).locks[0]
+
+
+@pytest.mark.parametrize(("elapsed_ms", "wait_ms", "total_ms"), [(99, 500, 599), (10, 20, 100), (100, 500, 100)])
+def test_a_repeated_acquire_extends_a_wait_that_has_not_timed_out_and_a_restart_keeps_that(
+    elapsed_ms, wait_ms, total_ms
+):
+    shard = ShardWorld(DEFAULT)
+    began_ms = shard.time_ms
+    acquire(shard, 1)
+    acquire(shard, 2, wait_ms=100)
+    shard.time_ms += elapsed_ms
+    acquire(shard, 2, wait_ms=wait_ms)
+    shard.restart()
+    assert state_of(shard).waiters[0].until_ms == began_ms + total_ms
+
+
+@pytest.mark.parametrize(
+    ("fields", "kinds", "delay_ms"),
+    [({}, [CHANGED], 0), ({"unclean": True}, [CHANGED], 300), ({"expired": True}, [LockEvent.LOST, CHANGED], 300)],
+)
+def test_how_a_lease_ends_decides_whether_its_holder_is_told_and_the_lock_delayed(fields, kinds, delay_ms):
+    shard = ShardWorld(DEFAULT)
+    acquire(shard, 1, delay_ms=300)
+    shard.locked(end_lease=LockEndLease(lease=1, **fields))
+    assert [event.kind for event in shard.lock_events()] == kinds
+    assert state_of(shard).delay_remaining_ms == delay_ms
+
+
+def test_only_a_forced_release_without_a_token_ends_a_lock_delay():
+    shard = ShardWorld(DEFAULT)
+    token = acquire(shard, 1, delay_ms=300).token
+    shard.locked(end_lease=LockEndLease(lease=1, unclean=True))
+    assert not shard.locked(force_release=LockForceRelease(name="a", token=token)).released
+    assert shard.locked(force_release=LockForceRelease(name="a")).released
+    assert acquire(shard, 2, wait_ms=0).granted
+
+
+def test_the_waiters_of_a_delayed_semaphore_keep_its_capacity():
+    shard = ShardWorld(DEFAULT)
+    for lease in (1, 2):
+        acquire(shard, lease, mode=SEMAPHORE, capacity=1, delay_ms=300)
+    shard.locked(end_lease=LockEndLease(lease=1, unclean=True))
+    assert shard.lock(acquire=acquire_request(3)).code == Code.LOCK_MODE_DIFFERS
+    assert not release(shard, 3).HasField("holder")
+
+
+@pytest.mark.parametrize("limit", ["locks_max", "lock_leases_max"])
+def test_a_full_table_still_serves_its_locks_and_leases(limit):
+    shard = ShardWorld(tiny(**{"locks_max": 9, "lock_leases_max": 9, "lease_attempts_max": 9, limit: 1}))
+    acquire(shard, 1, mode=SHARED)
+    assert shard.lock(acquire=acquire_request(2, "b")).code == Code.LOCK_TABLE_FULL
+    assert acquire(shard, 1, attempt=2, mode=SHARED).granted
+
+
+def test_a_wipe_ends_lock_delays_and_a_backlog():
+    shard = ShardWorld(DEFAULT)
+    for lease in range(1, 4):
+        acquire(shard, lease, f"lock {lease}", delay_ms=300)
+    shard.time_ms += 1000
+    shard.pulse(keys_max=1, expires_all=True)
+    shard.entry(Request(capability="reset", body=ShardWipe(batch_bytes=10**6).SerializeToString()))
+    assert shard.views["lock"].pairs == {}
+
+
+def test_a_table_that_was_preloaded_replaces_the_old_one_without_reading_again():
+    shard, source = ShardWorld(DEFAULT), ShardWorld(DEFAULT)
+    acquire(shard, 1, "old")
+    acquire(source, 2, "new")
+    machine, view = shard.applier.machines["lock"], source.views["lock"]
+    run_at_once(machine.preload(view))()
+    view.reset()
+    machine.load(view)
+    assert view.scans == 0
+    assert [state_of(shard, name).holders_count for name in ("old", "new")] == [0, 1]
+
+
+@pytest.mark.parametrize("expiry", [{"ttl_ms": 100}, {"wait_ms": 100}])
+@pytest.mark.parametrize(("elapsed_ms", "code"), [(99, Code.DEADLOCK), (100, Code.OK)])
+def test_a_cycle_is_a_deadlock_only_while_all_its_waits_last(expiry, elapsed_ms, code):
+    shard = ShardWorld(DEFAULT)
+    for lease, name in enumerate("abc", 1):
+        acquire(shard, lease, name)
+    acquire(shard, 1, "b", attempt=2)
+    acquire(shard, 4, "c", owner="w2", **expiry)
+    shard.time_ms += elapsed_ms
+    assert shard.lock(acquire=acquire_request(3, "a", attempt=2)).code == code
+
+
+@pytest.mark.parametrize(
+    ("capacity", "held", "wanted", "is_deadlock"),
+    [
+        (2, [1, 1], [(1, 1), (2, 1)], True),
+        (3, [1, 1, 1], [(1, 1), (2, 1), (3, 1)], False),  # Any holder could free a permit, so there is no edge.
+        (4, [2, 2], [(1, 2), (2, 1)], True),
+        (4, [2, 2], [(1, 3), (2, 1)], True),
+        (4, [1, 3], [(1, 1), (1, 2), (2, 1)], True),
+        (4, [1, 1, 2], [(1, 1), (2, 1), (3, 1)], False),
+    ],
+)
+def test_holders_of_a_semaphore_that_want_more_permits(capacity, held, wanted, is_deadlock):
+    shard = ShardWorld(DEFAULT)
+    codes = []
+    for lease, permits in [*enumerate(held, 1), *wanted]:
+        request = acquire_request(lease, attempt=shard.index, mode=SEMAPHORE, capacity=capacity, permits=permits)
+        codes.append(shard.lock(acquire=request).code)
+    assert codes.pop() == (Code.DEADLOCK if is_deadlock else Code.OK) and not any(codes)
+
+
 def counting(owner, method):
     return patch.object(owner, method, autospec=True, side_effect=getattr(owner, method))
 
@@ -149,15 +263,15 @@ def test_the_search_for_a_deadlock_walks_a_queue_once():
     assert visits.call_count < 4 * 60
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("expiry", [{"ttl_ms": 1000}, {"ttl_ms": 60_000, "wait_ms": 1000}])
 def test_a_small_pulse_makes_progress_on_a_lock_with_more_waiters_than_its_size(expiry):
     size = 16
-    shard = ShardWorld(DEFAULT)
+    shard = ShardWorld(DEFAULT, checked=False)
     acquire(shard, 1, ttl_ms=60_000)
     acquire(shard, 2, ttl_ms=60_000)  # Expired waiters at the head of the queue would all be dropped at once.
     for lease in range(3, 3 * size):
         acquire(shard, lease, **expiry)
     shard.time_ms += 2000
     shard.pulse(size)
+    shard.applier.check_invariants()
     assert size // 2 <= len(shard.lock_events()) <= size

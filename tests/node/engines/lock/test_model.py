@@ -86,6 +86,14 @@ def random_acquire(rng):
     return request
 
 
+def repeated_acquire(rng, claim):
+    request = random_acquire(rng)
+    request.lease, request.attempt = claim.lease, claim.attempt
+    if rng.random() < 0.9:
+        request.name = claim.name
+    return request
+
+
 def random_release(rng, model):
     request = LockRelease(name=rng.choice(NAMES), lease=rng.randint(1, 6), attempt=rng.randint(0, 9))
     if model.claims and rng.random() < 0.8:
@@ -100,13 +108,17 @@ def random_release(rng, model):
 def random_command(rng, model):
     kind = rng.choices(("acquire", "release", "renew", "end", "force"), (10, 4, 3, 0.5, 0.5))[0]
     if kind == "acquire":
+        if model.claims and rng.random() < 0.15:
+            return LockCommand(acquire=repeated_acquire(rng, rng.choice(model.claims)))
         return LockCommand(acquire=random_acquire(rng))
     if kind == "release":
         return LockCommand(release=random_release(rng, model))
     if kind == "renew":
         return LockCommand(renew=LockRenew(lease=rng.randint(1, 6), ttl_ms=rng.choice((20, 200, 1000))))
     if kind == "end":
-        return LockCommand(end_lease=LockEndLease(lease=rng.randint(1, 6), unclean=rng.random() < 0.5))
+        request = LockEndLease(lease=rng.randint(1, 6))
+        request.unclean, request.expired = rng.choice(((False, False), (True, False), (False, True)))
+        return LockCommand(end_lease=request)
     name = rng.choice(NAMES)
     tokens = [0, 1, *(claim.token for claim in model.holders(name))]
     return LockCommand(force_release=LockForceRelease(name=name, token=rng.choice(tokens)))
@@ -178,13 +190,17 @@ class ModelComparison:
         if kind == "entry":
             self.entry(fit_into_one_entry([random_command(rng, self.model) for _ in range(rng.randint(1, 3))]))
         elif kind == "time":
-            world.time_ms += rng.choice((1, 9, 50, 100, 400))
+            world.time_ms += rng.choice((1, 9, 50, 100, 400, self.time_to_next_deadline()))
         elif kind == "pulse":
             self.expire()
         elif kind == "restart":
             self.restart()
         else:
             self.grant_to_many_at_once()
+
+    def time_to_next_deadline(self):
+        now_ms = self.world.time_ms
+        return min((end_ms - now_ms for end_ms in self.model.deadlines() if end_ms > now_ms), default=0)
 
     def grant_to_many_at_once(self):
         """Grant a lock to several shared waiters in one entry, so that their tokens run ahead of the log."""
@@ -276,6 +292,8 @@ class ModelComparison:
         expected = [(claim.owner, claim.token, max(0, model.leases[claim.lease] - now_ms)) for claim in held]
         assert not any(entry.lease or entry.attempt for entry in (*actual.holders, *actual.waiters))
         assert listed == expected[: len(listed)] and len(listed) <= self.world.limits.lock_list_max
+        waits = [(entry.owner, entry.until_ms) for entry in actual.waiters]
+        assert waits == [(claim.owner, claim.until_ms) for claim in queue][: len(waits)]
         for claim in held + queue:
             status = self.query(LockQuery(check=LockCheck(name=name, lease=claim.lease, attempt=claim.attempt))).attempt
             assert (status.granted, status.token, status.waiting) == (claim.token > 0, claim.token, not claim.token)
@@ -314,7 +332,7 @@ def run_seed(seed, coverage):
             raise AssertionError(f"seed {seed}, step {number}: {error}") from error
 
 
-@pytest.mark.parametrize("seed", range(45, 49))
+@pytest.mark.parametrize("seed", range(45, 53))
 def test_the_state_machine_matches_the_model_on_a_few_seeds(seed):
     run_seed(seed, Counter())
 
