@@ -12,7 +12,7 @@ from tenfold.cluster.raft.messages import MessageKind, NotLeader
 from tenfold.cluster.raft.state import CONGESTED_TIMEOUTS, NEVER, REPLIES
 from tenfold.cluster.types import Role
 from tests.cluster.raft.network import LEADER_KINDS, Cluster, entry
-from tests.cluster.raft.solo import Solo, entries, leading, of
+from tests.cluster.raft.solo import Solo, entries, leading
 
 
 def test_follower_draws_a_new_timeout_on_each_message_from_the_leader():
@@ -61,6 +61,37 @@ def test_a_vote_in_a_known_term_is_durable_before_it_is_sent():
     ready = solo.ready()
     assert ready.must_sync and (ready.hard_state.term, ready.hard_state.vote) == (4, 3)
     assert not ready.messages_now and [reply.reject for reply in ready.messages_after] == [False]
+
+
+def test_a_follower_that_knows_the_leader_of_a_term_votes_for_no_other_in_it():
+    solo = Solo(1)
+    solo.step(MessageKind.HEARTBEAT, 2)
+    assert solo.step(MessageKind.VOTE, 3, index=9, log_term=1)[0].reject
+
+
+def test_a_pre_vote_for_the_current_term_is_refused():
+    solo = Solo(1, 2)
+    solo.time_out()
+    assert solo.step(MessageKind.PRE_VOTE, term=2, index=9, log_term=2)[0].reject
+
+
+def test_granting_a_vote_restarts_the_election_timer():
+    """Paper, figure 2: the candidate gets a whole timeout before this voter competes with it."""
+    solo = Solo(1)
+    for _ in range(3):
+        solo.run(solo.core.settings.election_ticks_min - 1)
+        assert solo.core.role is Role.FOLLOWER
+        assert not solo.step(MessageKind.VOTE, index=1, log_term=1)[0].reject
+
+
+def test_a_late_reply_to_a_pre_vote_counts_neither_in_a_later_pre_vote_nor_as_a_vote():
+    solo = Solo(1)
+    solo.time_out()
+    solo.step(MessageKind.PRE_VOTE_REPLY, term=1)
+    assert solo.core.role is Role.PRE_CANDIDATE
+    solo.step(MessageKind.PRE_VOTE_REPLY, term=2)
+    solo.step(MessageKind.PRE_VOTE_REPLY, 3, term=3)
+    assert solo.core.role is Role.CANDIDATE
 
 
 def test_a_candidate_yields_to_the_leader_of_its_term():

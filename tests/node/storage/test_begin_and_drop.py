@@ -187,3 +187,11 @@ def test_missing_segment_quarantines_only_earlier_replicas():
         recovered = harness.start()
         assert "2 to 2 are missing" in recovered[1].quarantine and "missing" in harness.log.suspect
         assert not recovered[2].quarantine and len(recovered[2].entries) == 3
+
+
+def test_a_replica_that_was_replaced_counts_as_dropped_without_a_restart():
+    harness = OneLog()
+    harness.log.quarantine(1, "damaged")
+    harness.log.begin(1, 12, VOTERS, fresh=True)
+    harness.append()
+    assert harness.log.dropped == {1: 11}

@@ -14,6 +14,7 @@ from tenfold.node.storage.sync_mark import LOG_MARK_PATH
 from tests.node.storage.storage_world import (
     VOTERS,
     OneLog,
+    added,
     after_round,
     begun,
     difference,
@@ -130,6 +131,47 @@ def test_damaged_segment_header_quarantines_every_shard(written, number):
     for byte in range(0, HEAD_BYTES, 11):
         shards = recovered(written.flipped(written.paths[number], byte * 8 + 1), "boot-2")
         assert shards and all(shard.quarantine for shard in shards.values()), byte
+
+
+def test_a_damaged_header_of_the_only_segment_makes_the_log_suspect():
+    storage = OneLog()
+    storage.medium.flip(storage.segments[0], 8 * (HEAD_BYTES - 1))
+    storage.disk.remove(LOG_MARK_PATH)
+    assert storage.start() == {} and "its header is damaged" in storage.log.suspect
+
+
+@pytest.mark.parametrize("keeps_checkpoint", [True, False])
+def test_a_segment_that_ends_early_quarantines_every_shard(written, keeps_checkpoint):
+    frames = [position for position in written.places if position.path == written.paths[1] and not position.shard]
+    medium = deepcopy(written.medium)
+    medium.attach().open(written.paths[1]).truncate(frames[-1 if keeps_checkpoint else 0].offset)
+    reason = "ends before round" if keeps_checkpoint else "its checkpoint is damaged"
+    assert [reason in shard.quarantine for shard in recovered(medium, "boot-2").values()] == [True] * 3
+
+
+@pytest.mark.parametrize("proof", ["the sync mark", "a later write"])
+def test_damage_in_a_last_round_that_was_synced_is_no_torn_tail(proof):
+    storage = OneLog()
+    storage.log.begin(2, 21, VOTERS, fresh=True)
+    storage.append(added(1))
+    last_byte = storage.segment_bytes - 1
+    if proof == "a later write":
+        storage.disk.remove(LOG_MARK_PATH)
+        storage.disk.open(storage.segments[0]).append([FRAME_MAGIC])
+    storage.medium.flip(storage.segments[0], 8 * last_byte)
+    assert {number: bool(shard.quarantine) for number, shard in storage.start("boot-2").items()} == {1: True, 2: False}
+
+
+@pytest.mark.parametrize(
+    ("boot", "garbage_bytes", "is_torn"),
+    [("boot-1", FRAME_BYTES - 1, True), ("boot-1", FRAME_BYTES, False), ("", FRAME_BYTES, True)],
+)
+def test_without_a_reboot_only_the_start_of_a_valid_frame_is_a_torn_tail(boot, garbage_bytes, is_torn):
+    """A host without a boot id may always have rebooted."""
+    storage = OneLog()
+    storage.start(boot)
+    storage.disk.open(storage.segments[-1]).append([b"x" * garbage_bytes])
+    assert (not storage.start(boot)[1].quarantine) is is_torn
 
 
 def test_damage_in_the_last_round_after_a_reboot_is_a_torn_tail(written):

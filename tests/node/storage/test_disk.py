@@ -8,10 +8,12 @@ import resource
 import signal
 import subprocess
 import sys
+import time
 from unittest.mock import Mock
 
 import pytest
 
+from tenfold.cluster.local.sync_journal import SyncJournal, read_durable_sizes
 from tenfold.cluster.ports import DiskFull, StorageFailed
 from tenfold.node.storage.disk import (
     JOIN_BYTES_MAX,
@@ -216,6 +218,18 @@ def test_a_failed_truncation_poisons_the_file(disk, monkeypatch, operation, prob
     with pytest.raises(StorageFailed, match=problem):
         file.append([b"y"])
     file.close()
+
+
+async def test_the_journal_follows_a_file_to_its_new_name(disk):
+    disk.journal = SyncJournal(disk.root)
+    disk.journal.begin()
+    file = disk.create("old")
+    file.append([b"synced"])
+    await file.sync()
+    file.append([b"pending"])
+    file.close()
+    disk.rename("old", "new")
+    assert read_durable_sizes(disk.root, time.monotonic()) == {disk.root / "new": len(b"synced")}
 
 
 async def test_a_sync_that_the_journal_cannot_record_poisons_the_file(disk):

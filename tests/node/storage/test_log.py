@@ -1,5 +1,7 @@
 """The log: retention, its invariants, and its behaviour on a full or failing disk."""
 
+import random
+from copy import deepcopy
 from unittest.mock import Mock
 
 import pytest
@@ -9,8 +11,10 @@ from tenfold.cluster.ports import DiskFull, StorageFailed
 from tenfold.cluster.raft.configuration import Configuration
 from tenfold.cluster.raft.messages import Entry, HardState, SnapshotPoint
 from tenfold.cluster.types import EntryKind
+from tenfold.node.storage import failpoints
 from tenfold.node.storage.identity import ForeignFile
 from tenfold.node.storage.log import Log, ShardRound
+from tenfold.node.storage.memory import MemoryDisk
 from tests.node.storage.storage_world import CLUSTER, JOINT, VOTERS, OneLog, added, drive
 
 
@@ -112,6 +116,53 @@ def test_close_writes_pending_records():
         harness.log.append([])
 
 
+@pytest.mark.parametrize("is_synced", [True, False])
+def test_close_makes_the_last_round_durable_and_writes_nothing_behind_an_unsynced_one(is_synced):
+    harness = OneLog()
+    harness.log.append([added(1)])
+    if is_synced:
+        drive(harness.log.sync())
+    harness.log.begin(2, 21, VOTERS, fresh=True)
+    drive(harness.log.close())
+    harness.medium.crash(random.Random(1), keep=False)
+    recovered = harness.start("boot-2")
+    assert recovered[1].entries == added(1).entries and (2 in recovered) == is_synced
+
+
+def test_no_file_stays_open(monkeypatch):
+    files, open_file = [], MemoryDisk._file
+    monkeypatch.setattr(MemoryDisk, "_file", lambda *arguments: files.append(open_file(*arguments)) or files[-1])
+    harness = OneLog()
+    harness.grow(2)
+    drive(harness.log.close())
+    harness.start()
+    drive(harness.log.close())
+    for file in files:
+        with pytest.raises(StorageFailed, match="closed"):
+            file.size()
+
+
+def test_a_power_cut_after_a_release_leaves_no_gap_between_segments():
+    harness = OneLog()
+    last = harness.grow(4)
+    assert harness.log.release({1: (11, last)}) == 3
+    released = harness.medium
+    for seed in range(8):
+        harness.medium = deepcopy(released)
+        harness.medium.crash(random.Random(seed))
+        assert not harness.start("boot-2")[1].quarantine
+
+
+def test_opening_and_releasing_pass_their_failpoints(monkeypatch):
+    harness, passed = OneLog(), []
+    last = harness.grow(2)
+    monkeypatch.setattr(failpoints, "actions", [passed.append])
+    harness.log.release({1: (11, last)})
+    harness.start()
+    names = [name for name in passed if not name.startswith(("segment.", "sealed."))]
+    assert names == ["release.before", "release.removed", "recovery.read", "recovery.opened"]
+
+
 def test_a_full_disk_writes_nothing_and_the_round_may_be_tried_again():
     """Pending records are retried too, and a dropped replica remains until then."""
     harness = OneLog()
@@ -148,11 +199,14 @@ def test_a_failed_sync_stops_the_log_for_good(nth):
     for call in (
         lambda: drive(harness.log.sync()),
         lambda: harness.log.append([]),
+        lambda: drive(harness.log.probe()),
         lambda: harness.log.release({1: (11, 9)}),
     ) * 2:
         with pytest.raises(StorageFailed):
             call()
     drive(harness.log.close())
+    with pytest.raises(StorageFailed, match="EIO"):
+        harness.log.append([])
 
 
 def test_the_log_of_another_node_is_refused_and_left_alone():
