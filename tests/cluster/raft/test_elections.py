@@ -11,7 +11,7 @@ from tenfold.cluster.raft.election import FAST_RETRIES_MAX
 from tenfold.cluster.raft.messages import MessageKind, NotLeader
 from tenfold.cluster.raft.state import CONGESTED_TIMEOUTS, NEVER, REPLIES
 from tenfold.cluster.types import Role
-from tests.cluster.raft.network import LEADER_KINDS, Cluster, entry
+from tests.cluster.raft.network import LEADER_KINDS, Cluster, entry, small_settings
 from tests.cluster.raft.solo import Solo, entries, leading
 
 
@@ -278,10 +278,11 @@ def test_process_stall_does_not_start_an_election():
     assert leader.core.role is Role.LEADER and leader.lease() is None
 
 
-def test_a_leader_that_was_stalled_does_not_claim_that_its_commit_index_is_recent():
+@pytest.mark.parametrize("ticks", [small_settings().election_ticks_min, 1000])
+def test_a_leader_that_was_stalled_does_not_claim_that_its_commit_index_is_recent(ticks):
     """Another leader may have been elected meanwhile, and followers compute the age of stale reads from this index."""
     leader = leading()
-    leader.core.tick(1000)
+    leader.core.tick(ticks)
     assert {message.hint_index for message in leader.sync()} == {NEVER}
 
 

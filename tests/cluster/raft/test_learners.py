@@ -104,3 +104,12 @@ def test_learner_campaigns_when_no_voter_can_win():
     assert cluster.leader().propose(b"x")
     cluster.run(5)
     assert cluster.invariants.commit == cluster.leader().core.log.last_index
+
+
+def test_a_learner_that_campaigns_does_not_start_again_for_each_request():
+    solo = Solo(1, 1, configuration=Configuration((2, 3), (1,)))
+    solo.run(solo.core.settings.election_ticks_min)
+    requests = [
+        of(solo.step(MessageKind.PRE_VOTE, term=2, index=1, log_term=1), MessageKind.PRE_VOTE) for _ in range(2)
+    ]
+    assert list(map(len, requests)) == [2, 0]

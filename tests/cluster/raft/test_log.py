@@ -2,6 +2,8 @@
 
 import random
 
+import pytest
+
 from tenfold.cluster.raft.log import RaftLog, entry_bytes
 from tenfold.cluster.raft.messages import Entry
 
@@ -36,3 +38,9 @@ def test_sizes_and_slices_stay_right_through_every_change():
         log.check_invariants()
         for _ in range(5):
             check_range(log, draw)
+
+
+@pytest.mark.parametrize("second", [Entry(3, 2, 0, b""), Entry(2, 1, 0, b"")], ids=["gap", "earlier term"])
+def test_a_malformed_log_is_refused(second):
+    with pytest.raises(AssertionError):
+        RaftLog(0, 0, [Entry(1, 2, 0, b""), second])

@@ -134,8 +134,10 @@ def quiescent_follower(sender=2):
 
 def test_no_quiescence_while_a_follower_answers_but_lacks_entries():
     solo = leading(2)
-    solo.run(3 * solo.core.settings.idle_ticks, 2, 3)
-    assert not solo.core.quiescent
+    for _ in range(2 * solo.core.settings.idle_ticks):
+        solo.answer(2, 3)
+        solo.run(1)
+        assert not solo.core.quiescent
 
 
 @pytest.mark.parametrize(("leader", "candidate", "is_told"), [(2, 9, True), (2, 3, False), (9, 9, False)])

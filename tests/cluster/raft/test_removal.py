@@ -135,3 +135,10 @@ def test_departed_member_gets_no_probe_or_snapshot(probing):
     cluster.change(Configuration((1, 2, 3), (), (), 2))
     cluster.run(30)
     assert not sent and leader.core.quiescent
+
+
+def test_a_removed_follower_that_is_being_probed_gets_no_last_append():
+    solo = leading(2)
+    solo.core.propose_configuration(Configuration((1, 2), (), (1, 2, 3), 1))
+    sent = solo.sync() + solo.acknowledge(2) + solo.acknowledge(2)
+    assert solo.core.commit_index == 3 and not of(sent, MessageKind.APPEND, 3)

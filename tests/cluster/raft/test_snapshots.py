@@ -286,3 +286,21 @@ def test_a_removed_follower_gets_no_snapshot():
     solo.core.propose_configuration(Configuration((1, 2), (), (1, 2, 3), 1))
     sent = solo.sync() + solo.acknowledge(2) + solo.acknowledge(2)
     assert solo.core.commit_index == 5 and not of(sent, MessageKind.SNAPSHOT)
+
+
+def test_a_silent_follower_whose_next_entry_is_compacted_is_probed_instead():
+    solo = compacted_past_a_full_window()
+    solo.run(solo.core.settings.election_ticks_min + 1, 2)
+    assert solo.step(MessageKind.APPEND_REPLY, 3, index=2) == []
+    assert solo.core.member_status(3).state is ProgressState.PROBE
+
+
+def test_compacted_entries_that_are_in_flight_are_still_acknowledged():
+    solo = leading()
+    solo.core.propose([entry(), entry(), entry()])
+    solo.sync()
+    solo.acknowledge(2)
+    for compacted, acknowledged in ((3, 2), (4, 4)):
+        solo.core.compact(compacted)
+        assert solo.acknowledge(3, index=acknowledged) == []
+    assert solo.core.match_indexes()[3] == 4

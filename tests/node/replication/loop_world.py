@@ -189,6 +189,12 @@ class LoopWorld:
         sent, self.peers.sent = self.peers.sent, []
         return sent
 
+    async def until(self, condition):
+        """Wait while the loop's own timers run. No tick is delivered."""
+        async with asyncio.timeout(1):
+            while not condition():
+                await asyncio.sleep(0.001)
+
     def pass_ticks(self, ticks):
         """Advance the clock without telling the loop."""
         self.now += ticks * self.limits.tick_ms / 1000

@@ -1,6 +1,7 @@
 """What a replica does with messages and requests as it follows, leads and loses its leadership."""
 
 import math
+import weakref
 
 import pytest
 
@@ -58,6 +59,14 @@ async def test_a_broken_connection_to_a_quiescent_leader_brings_the_election_for
     assert of(await world.tick(settings.reconnect_ticks + settings.heartbeat_ticks), PRE_VOTE)
 
 
+async def test_a_broken_connection_wakes_a_shard_even_if_a_request_to_quiesce_came_just_before(world):
+    await world.receive(HEARTBEAT, flag=True)
+    world.replica.receive(Message(HEARTBEAT, 2, 1, 1, flag=True))
+    world.replica.note_disconnect(3)
+    await world.settle()
+    assert not world.replica.core.quiescent
+
+
 async def test_a_leader_resigns_and_answers_its_clients_while_its_disk_hangs(world):
     replica = world.replica
     assert not replica.has_unhandled_step_down
@@ -113,6 +122,24 @@ async def test_a_change_of_leader_and_an_applied_entry_wake_those_who_wait_for_a
         assert changed.done()
 
 
+async def test_a_wait_for_a_change_that_was_given_up_is_forgotten(world):
+    abandoned = weakref.ref(world.replica.changed())
+    abandoned().cancel()
+    await world.settle()
+    assert abandoned() is None
+
+
+async def test_the_time_without_a_leader_does_not_count_as_the_latency_of_a_commit(world):
+    follow_row(world.replica, 1, 2, 3)
+    await world.lead()
+    await world.tick()
+    world.put()
+    await world.settle()
+    await world.depose()
+    await world.lead()
+    assert world.replica.commit_timer.recent_latencies_s(1) == []
+
+
 async def test_a_new_leadership_keeps_neither_the_time_nor_the_changes_that_were_not_committed(world):
     await world.lead()
     await world.tick(2)
@@ -133,6 +160,16 @@ async def test_the_history_has_the_time_at_which_a_leader_became_known(world):
     heard_at = world.now
     await world.tick()
     assert [leadership.since_s for leadership in world.replica.elections.records(world.now).leaderships] == [heard_at]
+
+
+async def test_the_history_has_the_time_at_which_a_campaign_began_while_the_disk_hung(world):
+    world.disk.gate.clear()
+    await world.receive(HEARTBEAT)
+    while world.replica.core.leader:
+        await world.tick()
+    began_at = world.now
+    await world.tick()
+    assert [campaign.began_s for campaign in world.replica.elections.records(world.now).campaigns] == [began_at]
 
 
 # -- overload ----------------------------------------------------------------------------------------------------------
@@ -192,7 +229,7 @@ async def test_a_saturated_leader_holds_writes_until_its_wave_is_committed():
 async def throttled(world):
     """Lead with replica 3 lagging behind the log that is normally kept, and use up the writers' credit."""
     await world.lead()
-    for _ in range(4):
+    for _ in range(3):
         world.put()
         await world.acknowledge()
     await world.acknowledge(3, index=1)

@@ -8,11 +8,10 @@ from structlog.testing import capture_logs
 from tenfold.cluster.errors import Code
 from tenfold.cluster.raft import thrift
 from tenfold.cluster.raft.messages import HardState, Message
-from tenfold.cluster.raft.state import APPEND, APPEND_REPLY, HEARTBEAT, PRE_VOTE
+from tenfold.cluster.raft.state import APPEND, APPEND_REPLY, HEARTBEAT, HEARTBEAT_REPLY, PRE_VOTE
 from tenfold.cluster.types import Role
-from tenfold.node.replication.apply_scheduler import STALL_RETRY_S
 from tenfold.node.replication.hook import ReplicaHook
-from tenfold.node.replication.ready_loop import DISK_FULL_RETRY_S, ROUND_REQUESTS_S
+from tenfold.node.replication.ready_loop import ROUND_REQUESTS_S
 from tenfold.node.storage.log import ShardRound
 from tests.cluster.raft.solo import of
 from tests.node.replication.loop_world import MISFIT, LoopWorld, code_of, new_read, note_entry
@@ -154,9 +153,32 @@ async def test_requests_for_which_a_round_has_no_time_left_come_first_in_the_nex
     await world.settle()
     other_notes = other.applier.machines["notes"]
     assert not other_notes.ran
-    await asyncio.sleep(ROUND_REQUESTS_S)
+    await world.until(lambda: other_notes.ran and len(world.notes.ran) == 2)
     ((_, other_ms),), (_, (_, second_ms)) = other_notes.ran, world.notes.ran
     assert other_ms <= second_ms
+
+
+async def test_a_read_for_which_a_round_has_no_time_left_gets_another_round(world):
+    other = await world.add_replica(2)
+    for replica in (world.replica, other):
+        await world.lead(replica)
+    read = new_read()
+    other.read(read)
+    (heartbeat,) = of(await world.settle(), HEARTBEAT, 2)
+    world.notes.cost_s = ROUND_REQUESTS_S * 1.01
+    world.note()
+    await world.receive(HEARTBEAT_REPLY, replica=other, context=heartbeat.context)
+    assert code_of(read) is None
+    await world.until(lambda: code_of(read) == Code.OK)
+
+
+async def test_the_shards_that_are_behind_with_expiry_share_one_budget(world):
+    sizes = []
+    for replica in (world.replica, await world.add_replica(2)):
+        replica.applier.is_expiry_behind = True
+        await world.tick()
+        sizes.append(world.loop.expiry_budget.size_pulse(is_behind=True, written_keys=0))
+    assert sizes[1] < sizes[0]
 
 
 async def two_thrifty_leaders(world):
@@ -204,12 +226,12 @@ async def test_a_full_disk_refuses_queued_requests_and_the_write_resumes_once_th
         await world.settle()
         queued, read = world.put(), new_read()
         world.replica.read(read)
-        await asyncio.sleep(DISK_FULL_RETRY_S)
+        await world.until(lambda: queued.outcome)
         assert world.loop.disk_full and code_of(queued) == code_of(read) == Code.DISK_FULL
         world.disk.medium.capacity = None
-        await asyncio.sleep(DISK_FULL_RETRY_S)
+        await world.until(lambda: not world.loop.disk_full)
     await world.acknowledge()
-    assert not world.loop.disk_full and code_of(in_log) == Code.OK
+    assert code_of(in_log) == Code.OK
     assert [line["event"] for line in lines] == ["disk full: waiting for free space", "the disk has free space again"]
 
 
@@ -223,7 +245,7 @@ async def test_writes_and_reads_resume_by_themselves_after_a_stall_of_the_state_
     await world.acknowledge()
     assert code_of(write) is code_of(read) is None
     world.engine.medium.stalled = False
-    await asyncio.sleep(2 * STALL_RETRY_S)
+    await world.until(lambda: read.outcome)
     assert code_of(write) == code_of(read) == Code.OK and read.outcome.index == write.index
 
 

@@ -6,6 +6,7 @@ import pytest
 
 from tenfold.cluster.errors import Code
 from tenfold.cluster.limits import DEFAULT, MIB
+from tenfold.node.engines.kv import machine
 from tenfold.node.engines.kv.machine import _LARGE_RECORD_DIVISOR
 from tenfold.proto.gen.kv_pb2 import KvCommand, KvCompare, KvOp, KvResult, KvTransaction
 from tests.node.replication.state_machine.shard_world import ShardWorld
@@ -80,3 +81,19 @@ def test_a_page_without_values_ends_after_reading_too_much(shard, options):
     while pages[-1].more:
         pages.append(shard.scan(start=pages[-1].next, **options))
     assert [page.count for page in pages] == [4, 4, 4]
+
+
+def test_only_a_limited_number_of_headers_is_cached(shard, monkeypatch):
+    monkeypatch.setattr(machine, "_CACHED_HEADERS_MAX", 2)
+    shard.restart()
+    compares = [KvCompare(key=key, version=shard.index) for key in KEYS[:5]]
+    for _ in range(2):
+        shard.views["kv"].reset()
+        shard.kv(KvCommand(transaction=KvTransaction(compares=compares)))
+    assert shard.views["kv"].gets == 3
+
+
+def test_many_small_records_are_read_ahead_in_a_few_pieces(shard):
+    command = KvCommand(ops=[KvOp(kind=KvOp.DELETE, key=b"small %d" % number) for number in range(1000)])
+    pieces = list(shard.applier.machines["kv"].read_ahead([command], None, shard.views["kv"]))
+    assert 2 <= len(pieces) <= 10

@@ -109,6 +109,15 @@ def test_waits_that_begin_during_a_backlog_end_on_time():
     assert HORIZON_KEY in shard.views["lock"].pairs
 
 
+def test_a_lock_delay_that_a_command_starts_during_a_backlog_ends_on_time():
+    shard = shard_with_backlog()
+    acquire(shard, 500, "new", delay_ms=100)
+    acquire(shard, 501, "new")
+    assert small_pulse_after(shard, 0) == []
+    shard.locked(end_lease=LockEndLease(lease=500, unclean=True))
+    assert small_pulse_after(shard, 100) == [(LockEvent.GRANTED, 501)]
+
+
 def test_a_pulse_serves_only_as_many_contended_locks_as_its_size_allows():
     shard = shard_with_backlog()
     for lease, name in ((500, "first"), (510, "second")):

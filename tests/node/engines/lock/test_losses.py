@@ -30,6 +30,8 @@ async def test_a_flood_of_expiries_is_counted_and_waiters_are_left_out():
 @pytest.mark.virtual_time
 async def test_nothing_is_reported_as_omitted_if_every_loss_was_logged():
     with capture_logs() as lines:
-        LossLog().add(1, map(expiry, range(1, LOGGED_PER_WINDOW_MAX + 1)))
-        await asyncio.sleep(WINDOW_S + 1)
-    assert len(lines) == LOGGED_PER_WINDOW_MAX
+        for excess in (0, 1):  # The second log's report shows that the windows have ended.
+            LossLog().add(1, map(expiry, range(1, LOGGED_PER_WINDOW_MAX + 1 + excess)))
+        while "count" not in lines[-1]:
+            await asyncio.sleep(0.05)
+    assert [line["count"] for line in lines if "count" in line] == [1]

@@ -6,10 +6,9 @@ import pytest
 
 from tenfold.cluster.errors import Code
 from tenfold.cluster.limits import DEFAULT
-from tenfold.node.engines.lock.records import Claim, Lock
-from tenfold.proto.gen.entry_pb2 import Request
-from tenfold.proto.gen.reset_pb2 import ShardWipe
 from tenfold.cluster.pieces import run_at_once
+from tenfold.node.engines.lock.records import Claim, Lock, read_headers, read_leases
+from tenfold.proto.gen.entry_pb2 import Request
 from tenfold.proto.gen.lock_pb2 import (
     SEMAPHORE,
     SHARED,
@@ -22,6 +21,7 @@ from tenfold.proto.gen.lock_pb2 import (
     LockRelease,
     LockRenew,
 )
+from tenfold.proto.gen.reset_pb2 import ShardWipe
 from tests.node.engines.lock.commands import acquire, acquire_request, release
 from tests.node.replication.state_machine.shard_world import ShardWorld, tiny
 
@@ -79,6 +79,8 @@ def test_lists_are_limited_in_locks_and_bytes():
     acquire(shard, 6, "r")
     edges = shard.applier.query("lock", LockQuery(edges=LockEdges(owners=["w6"])))
     assert len(edges.edges[0].holders) == 2 and edges.more, "the reader must know that edges are missing"
+    release(shard, 5, "r")
+    assert not shard.applier.query("lock", LockQuery(edges=LockEdges(owners=["w6"]))).more
     small = ShardWorld(tiny(lock_list_max=4, locks_max=8, scan_bytes_max=64))
     acquire(small, 1)
     acquire(small, 2, "b")
@@ -156,6 +158,40 @@ def test_how_a_lease_ends_decides_whether_its_holder_is_told_and_the_lock_delaye
     shard.locked(end_lease=LockEndLease(lease=1, **fields))
     assert [event.kind for event in shard.lock_events()] == kinds
     assert state_of(shard).delay_remaining_ms == delay_ms
+
+
+def test_ending_a_lease_cancels_its_waits():
+    shard = ShardWorld(DEFAULT)
+    acquire(shard, 1)
+    acquire(shard, 2)
+    shard.locked(end_lease=LockEndLease(lease=2))
+    assert [(event.kind, event.lease) for event in shard.lock_events()] == [(LockEvent.CANCELLED, 2)]
+
+
+def test_a_lease_with_a_second_lock_has_a_record_of_its_own():
+    """Every release must store the same bytes, also if the second acquire does not extend the lease."""
+    shard = ShardWorld(DEFAULT)
+    acquire(shard, 1)
+    acquire(shard, 1, "b", attempt=2, ttl_ms=1)
+    assert [lease.id for lease in read_leases(shard.views["lock"])] == [1]
+
+
+@pytest.mark.parametrize("is_used_again", [False, True])
+def test_a_free_lock_is_stored_only_until_the_log_has_reached_its_last_token(is_used_again):
+    shard = ShardWorld(DEFAULT)
+    acquire(shard, 1)
+    for lease in range(2, 7):
+        acquire(shard, lease, mode=SHARED)
+    release(shard, 1)
+    last_token = state_of(shard).holders[-1].token
+    shard.locked(force_release=LockForceRelease(name="a"))
+    if is_used_again:
+        assert acquire(shard, 7).token == last_token + 1
+        return
+    while shard.index < last_token:
+        assert list(read_headers(shard.views["lock"]))
+        shard.pulse()
+    assert not list(read_headers(shard.views["lock"]))
 
 
 def test_only_a_forced_release_without_a_token_ends_a_lock_delay():
@@ -275,3 +311,14 @@ def test_a_small_pulse_makes_progress_on_a_lock_with_more_waiters_than_its_size(
     shard.pulse(size)
     shard.applier.check_invariants()
     assert size // 2 <= len(shard.lock_events()) <= size
+
+
+def test_a_small_pulse_counts_the_waiters_of_all_locks_but_its_first():
+    shard = ShardWorld(DEFAULT)
+    for number, name in enumerate("abc", 1):
+        acquire(shard, number, name, ttl_ms=100)
+        for lease in range(10 * number, 10 * number + 4):
+            acquire(shard, lease, name, mode=SHARED)
+    shard.time_ms += 100
+    shard.pulse(keys_max=6)
+    assert {event.name for event in shard.lock_events()} == {"a", "b"}

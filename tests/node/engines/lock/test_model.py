@@ -29,6 +29,7 @@ from tenfold.proto.gen.lock_pb2 import (
     LockRenew,
     LockResult,
 )
+from tests.node.engines.lock.commands import acquire_request
 from tests.node.engines.lock.model import LockModel
 from tests.node.replication.state_machine.shard_world import BOUNDS, ShardWorld, tiny
 
@@ -335,6 +336,22 @@ def run_seed(seed, coverage):
 @pytest.mark.parametrize("seed", range(45, 53))
 def test_the_state_machine_matches_the_model_on_a_few_seeds(seed):
     run_seed(seed, Counter())
+
+
+def test_deadlocks_among_the_holders_of_a_semaphore_match_the_model():
+    coverage = Counter()
+    limits = tiny(lock_leases_max=9, lease_attempts_max=9, lock_waiters_max=9, locks_max=9, lock_list_max=9)
+    for seed in range(40):
+        rng = Random(seed)
+        shard, model = ShardWorld(limits, checked=False), LockModel(limits)
+        for attempt in range(10):
+            permits, lease = rng.randint(1, 3), rng.randint(1, 3)
+            request = acquire_request(lease, attempt=attempt, mode=SEMAPHORE, capacity=6, permits=permits)
+            code = shard.lock(acquire=request).code
+            expected = model.acquire(request, shard.index, shard.time_ms)
+            assert code == (expected if isinstance(expected, Code) else Code.OK), (seed, attempt)
+            coverage[code] += 1
+    assert coverage[Code.DEADLOCK] > 10
 
 
 @pytest.mark.long
