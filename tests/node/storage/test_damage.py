@@ -162,6 +162,20 @@ def test_damage_in_a_last_round_that_was_synced_is_no_torn_tail(proof):
     assert {number: bool(shard.quarantine) for number, shard in storage.start("boot-2").items()} == {1: True, 2: False}
 
 
+@pytest.mark.parametrize(("later_bytes", "is_torn"), [(FRAME_BYTES - 1, True), (FRAME_BYTES, False)])
+def test_the_header_of_a_later_round_proves_that_a_round_with_a_damaged_header_was_synced(later_bytes, is_torn):
+    """A power cut tears the later round, and loses the sync mark's last update. The damaged round has a vote."""
+    storage = OneLog()
+    path, vote_offset = storage.segments[0], storage.segment_bytes
+    later_offset = vote_offset + storage.append(ShardRound(1, 11, [], HardState(1, 12), None))
+    storage.log.append([ShardRound(1, 11, added(1).entries, None, None)])
+    storage.disk.open(path).truncate(later_offset + later_bytes)
+    storage.disk.remove(LOG_MARK_PATH)
+    storage.medium.flip(path, 8 * vote_offset)
+    for boot in ("boot-2", "boot-3"):
+        assert (not storage.start(boot)[1].quarantine) is is_torn
+
+
 @pytest.mark.parametrize(
     ("boot", "garbage_bytes", "is_torn"),
     [("boot-1", FRAME_BYTES - 1, True), ("boot-1", FRAME_BYTES, False), ("", FRAME_BYTES, True)],
@@ -257,7 +271,7 @@ def test_the_search_for_the_next_round_passes_a_value_that_looks_like_one():
     storage.append()
     storage.medium.flip(frame.path, 8 * frame.offset)
     shards = storage.start("boot-2")
-    assert "before an intact round" in shards[1].quarantine and not shards[2].quarantine
+    assert "before a later round" in shards[1].quarantine and not shards[2].quarantine
 
 
 def test_a_log_stays_suspect_if_the_record_of_that_is_damaged(written):

@@ -63,7 +63,7 @@ def test_a_missing_round_quarantines_every_shard(storage):
     storage.log._round += 1
     storage.append(added(4))
     storage.append(added(7))
-    assert quarantined_for(storage, "before an intact round") == {1, 2}
+    assert quarantined_for(storage, "before a later round") == {1, 2}
 
 
 def test_records_that_are_missing_before_a_checkpoint_quarantine_every_shard(storage):
