@@ -116,7 +116,7 @@ class State:
     applied_index: int
     applying_index: int = 0  # the last entry handed to the driver to apply
     kept_bytes: int = 0  # the size of the applied entries after the base
-    votes: dict[int, bool] = field(default_factory=dict)
+    votes: dict[int, bool] = field(default_factory=dict)  # of the latest pre-election or election
     committed_elsewhere: tuple[int, int] = (0, 0)  # term and index of the last entry that a peer reported as committed
     quiescent: bool = False  # the shard is idle and ignores ticks (see `quiescence.py`)
     # Ticks.
@@ -243,7 +243,6 @@ def become_follower(state: State, term: int, leader: int) -> None:
         leave_leadership(state, leadership)
     state.role = Role.FOLLOWER
     state.leader = leader
-    state.votes.clear()
     state.quiescent = False
     reset_election_timer(state)
 
@@ -280,7 +279,6 @@ def become_leader(state: State) -> None:
     log = state.log
     state.role = Role.LEADER
     state.leader = state.replica
-    state.votes.clear()
     state.stamp = max(state.stamp + 1, state.clock << STAMP_SHIFT)
     state.leadership = leadership = LeaderState(
         term_start=log.last_index + 1,

@@ -103,7 +103,7 @@ def _list_locks(request: LockList, table: LockTable, now_ms: int) -> LockAnswer:
         if is_free and skips_left:
             skips_left -= 1
             continue
-        is_page_full = len(page.locks) == page_size or (budget.bytes_left < 0 and len(page.locks) > 0)
+        is_page_full = len(page.locks) == page_size or budget.bytes_left < 0
         if is_page_full or is_free:
             page.more = True
             page.next = name
