@@ -3,7 +3,7 @@
 import pytest
 
 from tenfold.cluster.raft.contradictions import Contradiction
-from tenfold.cluster.raft.fingerprints import ENTRIES_PER_FINGERPRINT, TERMS_KEPT, TERMS_SENT, Fingerprints
+from tenfold.cluster.raft.fingerprints import ENTRIES_PER_FINGERPRINT, TERMS_KEPT, TERMS_SENT, Fingerprints, contradict
 from tenfold.cluster.raft.log import RaftLog
 from tenfold.cluster.raft.messages import Entry
 from tenfold.cluster.raft.state import APPEND, HEARTBEAT, PRE_VOTE, PRE_VOTE_REPLY, SNAPSHOT, VOTE
@@ -46,6 +46,16 @@ def test_no_two_parts_of_one_history_conflict():
 def test_another_leadership_of_a_term_conflicts_also_after_compaction(other, applied):
     ours, theirs = fingerprints_of(entries(*TERMS), applied), fingerprints_of(other)
     assert ours.first_conflict(theirs.encode_recent()) == theirs.first_conflict(ours.encode_recent()) == 2
+
+
+@pytest.mark.parametrize(
+    ("other", "contradicts"),
+    [(entries(*TERMS), False), (entries(1, 1, 2, 3), False), (rewritten(entries(*TERMS), 4), True)],
+    ids=["same", "unknown term", "another history"],
+)
+def test_an_observer_tells_from_two_reports_whether_their_histories_differ(other, contradicts):
+    reports = [fingerprints_of(history).encode_recent() for history in (entries(*TERMS), other)]
+    assert contradict(*reports) is contradicts
 
 
 def test_a_term_that_follows_another_term_conflicts():

@@ -5,11 +5,12 @@ The normal cases are the golden transcripts raft_replication, raft_conflict and 
 
 import pytest
 
+from tenfold.cluster.raft.configuration import Configuration
 from tenfold.cluster.raft.messages import MessageKind, NotLeader
 from tenfold.cluster.raft.progress import ProgressState
 from tenfold.cluster.types import Role
 from tests.cluster.raft.network import entry
-from tests.cluster.raft.solo import Solo, entries, leading, of
+from tests.cluster.raft.solo import Solo, config, entries, leading, of
 
 
 def test_only_a_leader_takes_proposals():
@@ -302,3 +303,17 @@ def test_committed_entries_are_handed_out_in_slices():
     while solo.core.has_ready():
         sizes.append([e.index for e in solo.ready().committed])
     assert sizes == [[1, 2, 3, 4, 5, 6], [7, 8, 9, 10, 11, 12], [13, 14, 15, 16, 17, 18], [19, 20]]
+
+
+def test_the_invariants_notice_a_follower_that_is_ahead_of_its_leader():
+    core = leading().core
+    core.leadership.progress[2].record_match(9)
+    with pytest.raises(AssertionError, match="match=9"):
+        core.check_invariants()
+
+
+def test_the_invariants_notice_a_configuration_in_the_log_that_is_not_in_effect():
+    core = Solo(1).core
+    core.log.append([config(2, 1, Configuration((1, 2, 3), (4,)))])
+    with pytest.raises(AssertionError):
+        core.check_invariants()

@@ -4,6 +4,7 @@ import math
 import weakref
 
 import pytest
+from structlog.testing import capture_logs
 
 from tenfold.cluster.errors import Code
 from tenfold.cluster.raft.configuration import Configuration
@@ -81,6 +82,14 @@ async def test_a_leader_resigns_and_answers_its_clients_while_its_disk_hangs(wor
     assert replica.elections.records(world.now).leaderships[-1].end == "steps down, because its disk hangs"
 
 
+async def test_the_resignation_of_an_idle_leader_is_logged_at_once(world):
+    await world.lead()
+    with capture_logs() as lines:
+        world.replica.resign("its disk is slow", world.now)
+        await world.settle()
+    assert [line["event"] for line in lines] == ["leader stepped down"]
+
+
 async def test_a_leader_that_a_tick_deposes_during_a_sync_still_holds_its_requests(world):
     await world.lead()
     world.disk.gate.clear()
@@ -101,6 +110,14 @@ async def test_a_closed_leader_takes_no_write(world):
     await world.lead()
     world.replica.close(Code.SHUTTING_DOWN)
     assert code_of(world.put()) == Code.NOT_LEADER
+
+
+async def test_only_a_won_election_is_announced(world):
+    terms = []
+    world.replica.on_elected.append(lambda replica: terms.append(replica.core.term))
+    await world.lead()
+    await world.depose()
+    assert terms == [2]
 
 
 async def test_a_leader_remembers_the_term_of_the_entries_that_it_found(world):

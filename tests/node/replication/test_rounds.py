@@ -56,6 +56,14 @@ async def test_due_ticks_come_before_the_messages_that_arrived_after_them(world)
     assert reply.reject
 
 
+async def test_the_ticks_that_a_round_delivers_start_no_further_round(world):
+    await world.lead()
+    rounds = world.loop.rounds
+    world.pass_ticks(world.limits.heartbeat_ticks)
+    world.replica.mark_dirty()
+    assert of(await world.settle(), HEARTBEAT) and world.loop.rounds == rounds + 1
+
+
 async def test_hooks_see_the_stages_of_a_write_in_order(world):
     stages = []
 

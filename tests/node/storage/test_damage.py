@@ -176,6 +176,22 @@ def test_the_header_of_a_later_round_proves_that_a_round_with_a_damaged_header_w
         assert (not storage.start(boot)[1].quarantine) is is_torn
 
 
+def test_a_tail_that_an_earlier_start_has_discarded_is_not_judged_again():
+    """An earlier release took a damaged round and the start of the next for one torn write."""
+    storage = OneLog()
+    path, size = storage.segments[0], storage.segment_bytes
+    for first in (1, 4):
+        storage.append(added(first))
+    file = storage.disk.open(path)
+    tail = file.read(size + 1, file.size() - size - 2)
+    file.truncate(size + 1)
+    storage.disk.remove(LOG_MARK_PATH)
+    storage.start("boot-2")
+    file.append([tail])
+    storage.medium.flip(path, 8 * size)
+    assert not storage.start("boot-2")[1].quarantine
+
+
 @pytest.mark.parametrize(
     ("boot", "garbage_bytes", "is_torn"),
     [("boot-1", FRAME_BYTES - 1, True), ("boot-1", FRAME_BYTES, False), ("", FRAME_BYTES, True)],

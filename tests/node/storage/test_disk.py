@@ -242,6 +242,13 @@ async def test_a_sync_that_the_journal_cannot_record_poisons_the_file(disk):
     file.close()
 
 
+def test_a_new_directory_is_synced_into_its_parent(disk, monkeypatch):
+    synced = []
+    monkeypatch.setattr(os, "fsync", lambda descriptor: synced.append(os.fstat(descriptor).st_ino))
+    disk.make_directory("outer/inner")
+    assert synced == [parent.stat().st_ino for parent in (disk.root, disk.root / "outer")]
+
+
 def test_a_failed_directory_sync_is_never_a_full_disk(disk, monkeypatch):
     """Callers retry after DiskFull, and a second sync could report success for lost changes."""
     monkeypatch.setattr(os, "fsync", failing(errno.ENOSPC))

@@ -322,3 +322,14 @@ def test_a_small_pulse_counts_the_waiters_of_all_locks_but_its_first():
     shard.time_ms += 100
     shard.pulse(keys_max=6)
     assert {event.name for event in shard.lock_events()} == {"a", "b"}
+
+
+def test_the_invariants_notice_two_exclusive_holders():
+    shard, other = ShardWorld(DEFAULT), ShardWorld(DEFAULT)
+    acquire(shard, 1)
+    acquire(other, 2)
+    for key, record in other.views["lock"].pairs.items():
+        shard.views["lock"].put(key, record)
+    shard.load()
+    with pytest.raises(AssertionError, match="several exclusive holders"):
+        shard.applier.check_invariants()
