@@ -189,7 +189,7 @@ golden: $(READY) ## rewrite the Raft transcripts; review the diff before you com
 	@GOLDEN=rewrite $(BIN)/pytest tests/cluster/raft -k golden
 
 transcripts: $(READY) ## record the explorer's transcripts again from real runs (about five minutes)
-	@PATH=$(CURDIR)/$(BIN):$$PATH $(BIN)/python -m tests.chaos.programs.explore.transcripts
+	@PATH=$(CURDIR)/$(BIN):$$PATH $(BIN)/python -m tests.extensions.explorer.explore.transcripts
 
 chaos: $(READY) ## run one experiment: kill nodes under load for a minute
 	@$(BIN)/tenfold chaos run kill

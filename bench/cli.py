@@ -8,11 +8,9 @@ import typer
 
 from tenfold.bench.harness.report import DEFAULT_OUT
 from tenfold.bench.internal import costs, dashboard, fixture, lock, move, simulator
-from tenfold.bench.internal.explore import command as explore
 from tenfold.bench.internal.hops import command as hops
 from tenfold.bench.internal.paired import command as paired
 from tenfold.bench.internal.space import growth, soak
-from tenfold.bench.internal.suite import command as suite
 from tenfold.bench.studies.compare import command as compare
 from tenfold.bench.studies.diff import command as diff
 from tenfold.bench.studies.failover import command as failover
@@ -21,6 +19,8 @@ from tenfold.bench.studies.quorums import command as quorums
 from tenfold.bench.studies.replication import command as replication
 from tenfold.bench.studies.scale import command as scale
 from tenfold.client.cli.typer_classes import SectionedGroup
+from tenfold.extensions.explorer.bench.explore import command as explore
+from tenfold.extensions.explorer.bench.suite import command as suite
 
 STUDIES = (load, scale, replication, failover, quorums, compare, diff)
 INTERNAL = (costs, dashboard, explore, fixture, growth, hops, lock, move, paired, simulator, soak, suite)

@@ -29,7 +29,7 @@ from tenfold.cluster.errors import invalid
 if TYPE_CHECKING:
     from tenfold.cluster.local.local_cluster import LocalCluster
 
-PROGRAM_COMMANDS = "tenfold.chaos.programs.commands"
+PROGRAM_COMMANDS = "tenfold.extensions.explorer.commands"
 
 # Commands import the experiment and the checkers late, so that other `tenfold` commands start fast.
 

@@ -11,15 +11,15 @@ if TYPE_CHECKING:
     from tenfold.client.cache import Cache, SyncCache
     from tenfold.client.core.context import ClientContext
     from tenfold.client.core.sync_wrapper import Loop
-    from tenfold.client.edge import Edge, SyncEdge
-    from tenfold.client.items import Items, SyncItems
     from tenfold.client.kv import Kv, SyncKv
     from tenfold.client.lock import Lock
     from tenfold.client.lock.sync import SyncLock
     from tenfold.client.queue import Queue, SyncQueue
-    from tenfold.client.search import Search, SyncSearch
     from tenfold.client.stream import Stream, SyncStream
     from tenfold.client.txn import Transactions
+    from tenfold.extensions.edge.client import Edge, SyncEdge
+    from tenfold.extensions.items.client import Items, SyncItems
+    from tenfold.extensions.search.client import Search, SyncSearch
 
 
 class Facades:
@@ -51,14 +51,14 @@ class Facades:
     @cached_property
     def edge(self) -> Edge:
         """Configure the HTTP gateway that runs on every node."""
-        from tenfold.client.edge import Edge
+        from tenfold.extensions.edge.client import Edge
 
         return Edge(self._context, self.kv)
 
     @cached_property
     def items(self) -> Items:
         """Manage tables of items, which DynamoDB clients can also use."""
-        from tenfold.client.items import Items
+        from tenfold.extensions.items.client import Items
 
         return Items(self.txn)
 
@@ -86,7 +86,7 @@ class Facades:
     @cached_property
     def search(self) -> Search:
         """Index JSON documents and run full-text searches."""
-        from tenfold.client.search import Search
+        from tenfold.extensions.search.client import Search
 
         return Search(self._context, self.kv, self.txn)
 
@@ -139,7 +139,7 @@ class SyncFacades:
     @property
     def edge(self) -> SyncEdge:
         """Configure the HTTP gateway that runs on every node."""
-        from tenfold.client.edge import SyncEdge
+        from tenfold.extensions.edge.client import SyncEdge
 
         client, loop = self._require_connection()
         return SyncEdge(client.edge, loop)
@@ -147,7 +147,7 @@ class SyncFacades:
     @property
     def items(self) -> SyncItems:
         """Manage tables of items, which DynamoDB clients can also use."""
-        from tenfold.client.items import SyncItems
+        from tenfold.extensions.items.client import SyncItems
 
         client, loop = self._require_connection()
         return SyncItems(client.items, loop)
@@ -179,7 +179,7 @@ class SyncFacades:
     @property
     def search(self) -> SyncSearch:
         """Index JSON documents and run full-text searches."""
-        from tenfold.client.search import SyncSearch
+        from tenfold.extensions.search.client import SyncSearch
 
         client, loop = self._require_connection()
         return SyncSearch(client.search, loop)

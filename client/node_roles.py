@@ -127,7 +127,7 @@ async def _shards_of_topic(client: Client, topic: str) -> list[int]:
 
 async def _shards_of_table(client: Client, table: str) -> list[int]:
     """Return the shard of each item. A table has no leader of its own, since its items are spread by partition key."""
-    from tenfold.client.items.operations import query
+    from tenfold.extensions.items.client.operations import query
 
     scan = query((await client.items.schema(table)).stored_name, b"", all=True, limit=ITEMS_PER_SHARD_MAX)
     shards = []

@@ -16,12 +16,12 @@ from typing import Any, NamedTuple, Self
 
 from tenfold.client.core.arguments import as_bytes, as_int, as_text
 from tenfold.client.core.sync_wrapper import SyncWrapper, blocking
-from tenfold.client.items import CHECK, Items, SyncTable, Table, with_reserved_word_hint
 from tenfold.client.queue import Message, Queue, ack_op, delete_key_op, put_op
 from tenfold.client.queue.arguments import PRIORITY_MAX, optional_ms
 from tenfold.client.queue.sender import OutgoingMessage
 from tenfold.client.txn.requests import SHARD_OF_KEY
 from tenfold.cluster.errors import TenfoldError, invalid
+from tenfold.extensions.items.client import CHECK, Items, SyncTable, Table, with_reserved_word_hint
 from tenfold.proto.gen.items_pb2 import ItemOp
 from tenfold.proto.gen.queue_pb2 import QueueOpResult
 from tenfold.proto.gen.txn_pb2 import TxnOp

@@ -95,7 +95,7 @@ _LAZY_EXPORTS = {
 TOOL_GROUPS = {"bench": "bench/cli.py", "chaos": "chaos/cli.py", "sim": "chaos/selftest/sim/cli.py"}
 """The modules of the command groups that belong to no service."""
 
-PYTEST_COMMAND = "tenfold.chaos.programs.pytest_explore.command"
+PYTEST_COMMAND = "tenfold.extensions.explorer.pytest_explore.command"
 """The module of `tenfold pytest`. No other command at the top level needs the tests of users' programs."""
 
 COMPLETION_VARIABLE = "_TENFOLD_COMPLETE"
@@ -244,8 +244,6 @@ def compose(arguments: Sequence[str], *, complete: bool = False) -> typer.Typer:
     first_word = next((argument for argument in arguments if not argument.startswith("-") and argument != "help"), "")
     first_word = respell(first_word, groups)
     if first_word not in groups:
-        from tenfold.chaos import demo_command
-        from tenfold.chaos.learn import command as learn
         from tenfold.client.cli.cluster import (
             dashboard,
             diagnostics,
@@ -261,6 +259,8 @@ def compose(arguments: Sequence[str], *, complete: bool = False) -> typer.Typer:
             trace,
         )
         from tenfold.examples import command as example
+        from tenfold.extensions.demo import command as demo_command
+        from tenfold.extensions.lessons import command as learn
         from tenfold.node.backup import commands as backup
         from tenfold.node.doctor import commands as doctor
         from tenfold.node.serve import commands as serve

@@ -18,9 +18,9 @@ from tenfold.moved import current_name
 if TYPE_CHECKING:
     from pluggy import Result
 
-    from tenfold.chaos.programs.in_process.pytest_plugin.hooks import ExploreHooks
     from tenfold.client.testing.cluster import ClusterFixture
     from tenfold.client.testing.pool import ClusterPool
+    from tenfold.extensions.explorer.in_process.pytest_plugin.hooks import ExploreHooks
 
 INI_OPTIONS = {
     "nodes": "Start this many nodes for the fixture `tenfold`. Default: 3.",
@@ -60,7 +60,7 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
     for name, help_text in INI_OPTIONS.items():
         parser.addini(f"tenfold_{name}", help_text)
     if not pluginmanager.has_plugin(EXPLORE_PLUGIN):
-        from tenfold.chaos.programs.in_process.pytest_plugin import plugin
+        from tenfold.extensions.explorer.in_process.pytest_plugin import plugin
 
         pluginmanager.register(plugin, EXPLORE_PLUGIN)
 
@@ -75,7 +75,7 @@ def _explored_cluster(config: pytest.Config) -> ClusterFixture | None:
     if hooks is None or hooks.runner.current is None:
         return None
     if EXPLORED not in config.stash:
-        from tenfold.chaos.programs.pytest_explore.explored_cluster import ExploredCluster
+        from tenfold.extensions.explorer.pytest_explore.explored_cluster import ExploredCluster
 
         cluster = config.stash[EXPLORED] = ExploredCluster(hooks)
         config.add_cleanup(cluster.close)

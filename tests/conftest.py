@@ -13,7 +13,7 @@ from xdist.scheduler import LoadScopeScheduling
 
 from tenfold.client import client as client_module
 from tenfold.cluster.wire.core_settings import add_core_settings
-from tenfold.node.engines.postgres.programs import find
+from tenfold.extensions.postgres.engine.programs import find
 from tests.seeded_clients import SeededRandomModule
 
 add_core_settings(os.environ)  # Some tests run a node's server in this process.

@@ -22,7 +22,7 @@ WINDOWS_MAX = 5
 def _start_meter() -> Callable[[], float]:
     """Return a function that returns the share of the CPU time that was used since its last call."""
     # `tenfold sim` imports this module for its benchmark, and must not load that package.
-    from tenfold.chaos.programs.runtime.cpu_meter import CpuMeter
+    from tenfold.chaos.base.cpu_meter import CpuMeter
 
     return CpuMeter().take_share
 

@@ -2,7 +2,7 @@
 
 Presigning uses `awscrt.auth`. Verification cannot: it must sign exactly the headers that the sender chose, while awscrt
 always skips some (such as User-Agent) and adds X-Amz-Date itself. Its Python API also signs neither streamed chunks nor
-form policies. tests/node/protocols/aws/test_sigv4.py compares both parts with botocore.
+form policies. tests/extensions/aws/protocols/test_sigv4.py compares both parts with botocore.
 
 https://docs.aws.amazon.com/AmazonS3/latest/API/sig-v4-authenticating-requests.html
 """

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from docs.generate.markdown import paragraph, table
-from tenfold.chaos.programs.explore.causes.catalog import CAUSES
+from tenfold.extensions.explorer.explore.causes.catalog import CAUSES
 
 
 def blocks() -> Iterator[str]:

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 from docs.generate.markdown import paragraph, table
 from tenfold.chaos.base.verdicts import Verdict
-from tenfold.chaos.programs.chaos_test import impact, load_generator, measurement
 from tenfold.client.cli.output import Exit
+from tenfold.extensions.explorer.chaos_test import impact, load_generator, measurement
 
 VERDICTS = (
     (Exit.OK, Verdict.OK, "The program and the check succeeded, and the expectations were met."),

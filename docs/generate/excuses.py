@@ -7,9 +7,9 @@ from types import ModuleType
 from typing import Any
 
 from docs.generate.markdown import paragraph, table
-from tenfold.chaos.programs.explore.excuses import allowed, failures, intended, repeats
-from tenfold.chaos.programs.explore.excuses.definition import ExcuseRule
-from tenfold.chaos.programs.pytest_explore import excuses as of_tests
+from tenfold.extensions.explorer.explore.excuses import allowed, failures, intended, repeats
+from tenfold.extensions.explorer.explore.excuses.definition import ExcuseRule
+from tenfold.extensions.explorer.pytest_explore import excuses as of_tests
 
 
 def blocks() -> Iterator[str]:

@@ -93,23 +93,32 @@ def _queues() -> Rows:
         ("A message's priority is between 0 and {}.", _count("tenfold.node.engines.queue.timing.PRIORITY_MAX")),
         (
             "An SQS message is at most {} long, including its attributes.",
-            _size("tenfold.node.protocols.sqs.validation.MESSAGE_BYTES_MAX"),
+            _size("tenfold.extensions.sqs.protocols.sqs.validation.MESSAGE_BYTES_MAX"),
         ),
-        ("An SQS message has at most {} attributes.", _count("tenfold.node.protocols.sqs.validation.ATTRIBUTES_MAX")),
-        ("An SQS batch contains at most {} messages.", _count("tenfold.node.protocols.sqs.validation.BATCH_MAX")),
+        (
+            "An SQS message has at most {} attributes.",
+            _count("tenfold.extensions.sqs.protocols.sqs.validation.ATTRIBUTES_MAX"),
+        ),
+        (
+            "An SQS batch contains at most {} messages.",
+            _count("tenfold.extensions.sqs.protocols.sqs.validation.BATCH_MAX"),
+        ),
         (
             "An SQS visibility timeout is at most {}.",
-            _seconds("tenfold.node.protocols.sqs.validation.VISIBILITY_S_MAX"),
+            _seconds("tenfold.extensions.sqs.protocols.sqs.validation.VISIBILITY_S_MAX"),
         ),
         (
             "A redrive policy's `maxReceiveCount` is at most {}.",
-            _count("tenfold.node.protocols.sqs.attributes.RECEIVES_MAX"),
+            _count("tenfold.extensions.sqs.protocols.sqs.attributes.RECEIVES_MAX"),
         ),
-        ("An SNS message is at most {} long.", _size("tenfold.node.protocols.sns.message.MESSAGE_BYTES_MAX")),
-        ("The copies of an SNS publish take at most {}.", _size("tenfold.node.protocols.sns.service.COPIES_BYTES_MAX")),
+        ("An SNS message is at most {} long.", _size("tenfold.extensions.sns.protocols.sns.message.MESSAGE_BYTES_MAX")),
+        (
+            "The copies of an SNS publish take at most {}.",
+            _size("tenfold.extensions.sns.protocols.sns.service.COPIES_BYTES_MAX"),
+        ),
         (
             "An SNS topic has at most {} subscriptions.",
-            _count("tenfold.node.protocols.sns.management.SUBSCRIPTIONS_MAX"),
+            _count("tenfold.extensions.sns.protocols.sns.management.SUBSCRIPTIONS_MAX"),
         ),
     ]
 
@@ -117,60 +126,87 @@ def _queues() -> Rows:
 def _streams() -> Rows:
     return [
         ("A topic has at most {} partitions.", _count("tenfold.client.stream.topics.PARTITIONS_MAX")),
-        ("A Kafka record batch is at most {} long.", _size("tenfold.node.protocols.kafka.configs.BATCH_BYTES_MAX")),
-        ("A Kinesis record is at most {} long.", _size("tenfold.node.protocols.kinesis.shapes.RECORD_BYTES_MAX")),
-        ("A Kinesis put has at most {} records.", _count("tenfold.node.protocols.kinesis.shapes.PUT_RECORDS_MAX")),
-        ("A Kinesis put is at most {} long.", _size("tenfold.node.protocols.kinesis.shapes.PUT_BYTES_MAX")),
-        ("A Kafka record batch has at most {} records.", _count("tenfold.node.protocols.kafka.batches.RECORDS_MAX")),
+        (
+            "A Kafka record batch is at most {} long.",
+            _size("tenfold.extensions.kafka.protocols.kafka.configs.BATCH_BYTES_MAX"),
+        ),
+        (
+            "A Kinesis record is at most {} long.",
+            _size("tenfold.extensions.kinesis.protocols.kinesis.shapes.RECORD_BYTES_MAX"),
+        ),
+        (
+            "A Kinesis put has at most {} records.",
+            _count("tenfold.extensions.kinesis.protocols.kinesis.shapes.PUT_RECORDS_MAX"),
+        ),
+        (
+            "A Kinesis put is at most {} long.",
+            _size("tenfold.extensions.kinesis.protocols.kinesis.shapes.PUT_BYTES_MAX"),
+        ),
+        (
+            "A Kafka record batch has at most {} records.",
+            _count("tenfold.extensions.kafka.protocols.kafka.batches.RECORDS_MAX"),
+        ),
         (
             "A compressed batch is accepted only if it expands to at most {}.",
             _size("tenfold.cluster.formats.record_batches.DECOMPRESSED_BYTES_MAX"),
         ),
-        ("A Produce request is at most {} long.", _size("tenfold.node.protocols.kafka.server.FRAME_BYTES_MAX")),
+        (
+            "A Produce request is at most {} long.",
+            _size("tenfold.extensions.kafka.protocols.kafka.server.FRAME_BYTES_MAX"),
+        ),
         (
             "Any other Kafka request is at most {} long. A longer one closes the connection.",
-            _size("tenfold.node.protocols.kafka.server.OTHER_FRAME_BYTES_MAX"),
+            _size("tenfold.extensions.kafka.protocols.kafka.server.OTHER_FRAME_BYTES_MAX"),
         ),
         (
             "A Kafka transaction's timeout is at most {}.",
-            _ms("tenfold.node.protocols.kafka.transactions.TIMEOUT_MS_MAX"),
+            _ms("tenfold.extensions.kafka.protocols.kafka.transactions.TIMEOUT_MS_MAX"),
         ),
         (
             "The metadata of a committed offset is at most {} characters long.",
-            _count("tenfold.node.protocols.kafka.offsets.METADATA_MAX"),
+            _count("tenfold.extensions.kafka.protocols.kafka.offsets.METADATA_MAX"),
         ),
     ]
 
 
 def _blobs() -> Rows:
     return [
-        ("An object's key is at most {} long.", _size("tenfold.node.protocols.s3.call.KEY_BYTES_MAX")),
+        ("An object's key is at most {} long.", _size("tenfold.extensions.s3.protocols.s3.call.KEY_BYTES_MAX")),
         (
             "One `PutObject` or `UploadPart` request uploads at most {}.",
-            _size("tenfold.node.protocols.s3.payload.BYTES_MAX"),
+            _size("tenfold.extensions.s3.protocols.s3.payload.BYTES_MAX"),
         ),
-        ("An XML body is at most {} long.", _size("tenfold.node.protocols.s3.payload.DOCUMENT_BYTES_MAX")),
-        ("An XML body has at most {} start and end tags.", _count("tenfold.node.protocols.aws.documents.TAGS_MAX")),
-        ("A multipart upload has at most {} parts.", _count("tenfold.node.protocols.s3.call.PARTS_MAX")),
+        ("An XML body is at most {} long.", _size("tenfold.extensions.s3.protocols.s3.payload.DOCUMENT_BYTES_MAX")),
+        (
+            "An XML body has at most {} start and end tags.",
+            _count("tenfold.extensions.aws.protocols.aws.documents.TAGS_MAX"),
+        ),
+        ("A multipart upload has at most {} parts.", _count("tenfold.extensions.s3.protocols.s3.call.PARTS_MAX")),
         (
             "Every part except the last is at least {} long.",
             _size("tenfold.node.engines.blob.multipart.PART_BYTES_MIN"),
         ),
         (
             "An object's user metadata is at most {} long.",
-            _size("tenfold.node.protocols.s3.description.METADATA_BYTES_MAX"),
+            _size("tenfold.extensions.s3.protocols.s3.description.METADATA_BYTES_MAX"),
         ),
-        ("An object has at most {} tags.", _count("tenfold.node.protocols.s3.tags.OBJECT_TAGS_MAX")),
-        ("A bucket has at most {} lifecycle rules.", _count("tenfold.node.protocols.s3.lifecycle.RULES_MAX")),
-        ("A bucket has at most {} event notifications.", _count("tenfold.node.protocols.s3.notifications.NOTICES_MAX")),
-        ("A page of a listing contains at most {} keys.", _count("tenfold.node.protocols.s3.call.PAGE_SIZE_MAX")),
+        ("An object has at most {} tags.", _count("tenfold.extensions.s3.protocols.s3.tags.OBJECT_TAGS_MAX")),
+        ("A bucket has at most {} lifecycle rules.", _count("tenfold.extensions.s3.protocols.s3.lifecycle.RULES_MAX")),
+        (
+            "A bucket has at most {} event notifications.",
+            _count("tenfold.extensions.s3.protocols.s3.notifications.NOTICES_MAX"),
+        ),
+        (
+            "A page of a listing contains at most {} keys.",
+            _count("tenfold.extensions.s3.protocols.s3.call.PAGE_SIZE_MAX"),
+        ),
         ("A presigned URL is valid for at most {}.", _seconds("tenfold.cluster.formats.aws_signatures.EXPIRES_S_MAX")),
     ]
 
 
 def _items() -> Rows:
-    from tenfold.client.items.schema import INDEX_LIMIT_BY_KIND
     from tenfold.cluster.formats.dynamodb_values import KEY_BYTES_MAX
+    from tenfold.extensions.items.client.schema import INDEX_LIMIT_BY_KIND
 
     return [
         ("An item is at most {}.", _size("tenfold.cluster.formats.dynamodb_values.ITEM_BYTES_MAX")),
@@ -178,10 +214,13 @@ def _items() -> Rows:
             "Lists and maps are nested at most {} levels deep.",
             _count("tenfold.cluster.formats.dynamodb_values.DEPTH_MAX"),
         ),
-        ("A DynamoDB request is at most {} long.", _size("tenfold.node.protocols.aws.endpoint.BODY_BYTES_MAX")),
+        (
+            "A DynamoDB request is at most {} long.",
+            _size("tenfold.extensions.aws.protocols.aws.endpoint.BODY_BYTES_MAX"),
+        ),
         (
             "An expression has at most {} characters.",
-            _count("tenfold.node.protocols.dynamodb.expressions.EXPRESSION_LENGTH_MAX"),
+            _count("tenfold.extensions.dynamodb.protocols.dynamodb.expressions.EXPRESSION_LENGTH_MAX"),
         ),
         ("A partition key is at most {} long.", _size(KEY_BYTES_MAX[0])),
         ("A sort key is at most {} long.", _size(KEY_BYTES_MAX[1])),
@@ -189,23 +228,29 @@ def _items() -> Rows:
         ("A table has at most {} local secondary indexes.", _count(INDEX_LIMIT_BY_KIND["LocalSecondaryIndexes"])),
         (
             "A page of `Query` or `Scan` reads at most {}.",
-            _size("tenfold.node.protocols.dynamodb.pages.PAGE_BYTES_MAX"),
+            _size("tenfold.extensions.dynamodb.protocols.dynamodb.pages.PAGE_BYTES_MAX"),
         ),
-        ("`BatchGetItem` reads at most {} items.", _count("tenfold.node.protocols.dynamodb.shapes.GETS_MAX")),
-        ("`BatchWriteItem` writes at most {} items.", _count("tenfold.node.protocols.dynamodb.shapes.WRITES_MAX")),
+        (
+            "`BatchGetItem` reads at most {} items.",
+            _count("tenfold.extensions.dynamodb.protocols.dynamodb.shapes.GETS_MAX"),
+        ),
+        (
+            "`BatchWriteItem` writes at most {} items.",
+            _count("tenfold.extensions.dynamodb.protocols.dynamodb.shapes.WRITES_MAX"),
+        ),
         (
             "A DynamoDB transaction contains at most {} actions.",
-            _count("tenfold.node.protocols.dynamodb.shapes.ACTIONS_MAX"),
+            _count("tenfold.extensions.dynamodb.protocols.dynamodb.shapes.ACTIONS_MAX"),
         ),
         (
             "A DynamoDB transaction writes at most {}.",
-            _size("tenfold.node.protocols.dynamodb.validation.TRANSACTION_BYTES_MAX"),
+            _size("tenfold.extensions.dynamodb.protocols.dynamodb.validation.TRANSACTION_BYTES_MAX"),
         ),
     ]
 
 
 def _gcs() -> Rows:
-    package = "tenfold.node.protocols.gcs"
+    package = "tenfold.extensions.gcs.protocols.gcs"
     return [
         ("An object's name is at most {} long.", _size(f"{package}.call.NAME_BYTES_MAX")),
         ("Its custom metadata is at most {} long.", _size(f"{package}.resources.METADATA_BYTES_MAX")),
@@ -224,15 +269,18 @@ def _gcs() -> Rows:
 
 def _memcached() -> Rows:
     return [
-        ("A key is at most {} long.", _size("tenfold.node.protocols.memcached.parser.KEY_BYTES_MAX")),
+        ("A key is at most {} long.", _size("tenfold.extensions.memcached.protocols.memcached.parser.KEY_BYTES_MAX")),
         ("A value is at most {} long.", _size("tenfold.node.engines.cache.memory.memcached.VALUE_BYTES_MAX")),
-        ("A `get` names at most {} keys.", _count("tenfold.node.protocols.memcached.parser.KEYS_MAX")),
-        ("A command line is at most {} long.", _size("tenfold.node.protocols.memcached.parser.LINE_BYTES_MAX")),
+        ("A `get` names at most {} keys.", _count("tenfold.extensions.memcached.protocols.memcached.parser.KEYS_MAX")),
+        (
+            "A command line is at most {} long.",
+            _size("tenfold.extensions.memcached.protocols.memcached.parser.LINE_BYTES_MAX"),
+        ),
     ]
 
 
 def _graphs() -> Rows:
-    limits = "tenfold.node.engines.graph.limits"
+    limits = "tenfold.extensions.graph.engine.limits"
     return [
         ("A graph has at most {} nodes and relationships.", _count(f"{limits}.GRAPH_ENTITIES_MAX")),
         ("A graph holds at most {} of data.", _size(f"{limits}.GRAPH_BYTES_MAX")),
@@ -243,11 +291,11 @@ def _graphs() -> Rows:
         ("A list from `range()` has at most {} elements.", _count(f"{limits}.RANGE_ELEMENTS_MAX")),
         (
             "A query with its parameters is at most {} long.",
-            _size("tenfold.node.protocols.bolt.framing.MESSAGE_BYTES_MAX"),
+            _size("tenfold.extensions.graph.protocols.bolt.framing.MESSAGE_BYTES_MAX"),
         ),
         (
             "A Bolt message is nested at most {} levels deep.",
-            _count("tenfold.node.protocols.bolt.packstream.DEPTH_MAX"),
+            _count("tenfold.extensions.graph.protocols.bolt.packstream.DEPTH_MAX"),
         ),
         ("A query runs for at most {}.", _seconds(f"{limits}.QUERY_S_MAX")),
         ("A worker process uses at most {} of memory.", _size(f"{limits}.WORKER_BYTES_MAX")),
@@ -260,10 +308,10 @@ def _graphs() -> Rows:
 
 
 def _cassandra() -> Rows:
-    package = "tenfold.node.protocols.cassandra"
+    package = "tenfold.extensions.cassandra.protocols.cassandra"
     return [
         ("A request is at most {} long.", _size(f"{package}.endpoint.FRAME_BYTES_MAX")),
-        ("A row takes at most {}.", _size("tenfold.node.engines.items.partitions.ROW_BYTES_MAX")),
+        ("A row takes at most {}.", _size("tenfold.extensions.items.engine.partitions.ROW_BYTES_MAX")),
         ("A partition key or clustering key is at most {} long.", _size(f"{package}.storage.KEY_BYTES_MAX")),
         ("A collection in a request has at most {} elements.", _count(f"{package}.cql.types.ELEMENTS_MAX")),
         ("A table has at most {} columns.", _count(f"{package}.definitions.COLUMNS_MAX")),
@@ -310,9 +358,9 @@ def _redis() -> Rows:
 
 
 def _search() -> Rows:
-    engine = "tenfold.node.engines.search"
+    engine = "tenfold.extensions.search.engine"
     queries = f"{engine}.query.field_queries"
-    protocol = "tenfold.node.protocols.elasticsearch"
+    protocol = "tenfold.extensions.elasticsearch.protocols.elasticsearch"
     return [
         ("A document is at most {}.", _size(f"{engine}.store.SOURCE_BYTES_MAX")),
         ("A document's ID is at most {} long.", _size(f"{protocol}.documents.ID_BYTES_MAX")),
@@ -389,8 +437,8 @@ def _search() -> Rows:
 
 
 def _zookeeper() -> Rows:
-    engine = "tenfold.node.engines.zookeeper"
-    protocol = "tenfold.node.protocols.zookeeper"
+    engine = "tenfold.extensions.zookeeper.engine"
+    protocol = "tenfold.extensions.zookeeper.protocols.zookeeper"
     wire = f"{protocol}.wire"
     return [
         ("A request has at most {} bytes. A longer one closes the connection.", _count(f"{wire}.FRAME_BYTES_MAX")),
@@ -409,8 +457,8 @@ def _zookeeper() -> Rows:
 
 
 def _mongodb() -> Rows:
-    engine = "tenfold.node.engines.mongodb"
-    wire = "tenfold.node.protocols.mongodb.wire"
+    engine = "tenfold.extensions.mongodb.engine"
+    wire = "tenfold.extensions.mongodb.protocols.mongodb.wire"
     return [
         ("A document is at most {} long.", _size(f"{engine}.language.values.DOCUMENT_BYTES_MAX")),
         ("A document or a command is nested at most {} levels deep.", _count(f"{engine}.language.values.DEPTH_MAX")),
@@ -456,16 +504,19 @@ def _edge() -> Rows:
     return [
         (
             "A request's headers are at most {} long in total.",
-            _size("tenfold.node.protocols.edge.message_reader.HEAD_BYTES_MAX"),
+            _size("tenfold.extensions.edge.protocols.edge.message_reader.HEAD_BYTES_MAX"),
         ),
-        ("A request has at most {} headers.", _count("tenfold.node.protocols.edge.message_reader.HEADERS_MAX")),
+        (
+            "A request has at most {} headers.",
+            _count("tenfold.extensions.edge.protocols.edge.message_reader.HEADERS_MAX"),
+        ),
         (
             "A response is cached only if it is at most {}.",
-            _size("tenfold.node.engines.edge.cached_response.ENTRY_BYTES_MAX"),
+            _size("tenfold.extensions.edge.engine.cached_response.ENTRY_BYTES_MAX"),
         ),
         (
             "The cache keeps at most {} variants (`Vary`) of one URL.",
-            _count("tenfold.node.engines.edge.cache_store.VARIANTS_MAX"),
+            _count("tenfold.extensions.edge.engine.cache_store.VARIANTS_MAX"),
         ),
     ]
 

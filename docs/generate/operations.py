@@ -13,21 +13,21 @@ from botocore.session import get_session
 from kio.schema.index import api_key_map
 
 from docs.generate.markdown import code_list, paragraph, table
+from tenfold.extensions.aws.protocols.aws.shapes import Structure, Unsupported
+from tenfold.extensions.dynamodb.protocols.dynamodb.shapes import SHAPES as DYNAMODB_SHAPES
+from tenfold.extensions.elasticsearch.protocols.elasticsearch.endpoint import ElasticsearchEndpoint
+from tenfold.extensions.kafka.protocols.kafka.endpoint import build_apis
+from tenfold.extensions.kafka.protocols.kafka.server import KafkaServer
+from tenfold.extensions.kinesis.protocols.kinesis.shapes import SHAPES as KINESIS_SHAPES
+from tenfold.extensions.s3.protocols.s3 import operations as s3
+from tenfold.extensions.s3.protocols.s3 import stored_settings
+from tenfold.extensions.search.engine.aggregation import specs
+from tenfold.extensions.search.engine.query import translator
+from tenfold.extensions.sns.protocols.sns.shapes import SHAPES as SNS_SHAPES
+from tenfold.extensions.sqs.protocols.sqs.shapes import SHAPES as SQS_SHAPES
 from tenfold.node.engines.cache.commands.table import PUBLIC
-from tenfold.node.engines.search.aggregation import specs
-from tenfold.node.engines.search.query import translator
-from tenfold.node.protocols.aws.shapes import Structure, Unsupported
-from tenfold.node.protocols.dynamodb.shapes import SHAPES as DYNAMODB_SHAPES
-from tenfold.node.protocols.elasticsearch.endpoint import ElasticsearchEndpoint
-from tenfold.node.protocols.kafka.endpoint import build_apis
-from tenfold.node.protocols.kafka.server import KafkaServer
-from tenfold.node.protocols.kinesis.shapes import SHAPES as KINESIS_SHAPES
 from tenfold.node.protocols.redis.dispatch import CONNECTION_COMMANDS
 from tenfold.node.protocols.redis.server_commands import support_table
-from tenfold.node.protocols.s3 import operations as s3
-from tenfold.node.protocols.s3 import stored_settings
-from tenfold.node.protocols.sns.shapes import SHAPES as SNS_SHAPES
-from tenfold.node.protocols.sqs.shapes import SHAPES as SQS_SHAPES
 
 S3_EXPRESS = "ListDirectoryBuckets"
 """It has the same request line as ListBuckets, but is sent to another AWS service."""

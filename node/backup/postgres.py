@@ -30,12 +30,12 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.ports import ChannelBroken, View
+from tenfold.extensions.postgres.engine.base_backup import PIECE_BYTES, read_base_backup
+from tenfold.extensions.postgres.engine.election import State
+from tenfold.extensions.postgres.engine.lease import LEASE_KEY, STATE_KEY
+from tenfold.extensions.postgres.engine.programs import DATA, FOLDER
 from tenfold.node.backup.file_format import BackupWriter, PostgresHeading
 from tenfold.node.backup.stalls import until_stalled
-from tenfold.node.engines.postgres.base_backup import PIECE_BYTES, read_base_backup
-from tenfold.node.engines.postgres.election import State
-from tenfold.node.engines.postgres.lease import LEASE_KEY, STATE_KEY
-from tenfold.node.engines.postgres.programs import DATA, FOLDER
 from tenfold.node.replication.state_machine.interface import Stamp, StateMachine
 from tenfold.proto.gen.cluster_pb2 import BaseBackupRequest
 from tenfold.proto.gen.kv_pb2 import KvCommand, KvGet, KvOp, KvQuery

@@ -17,11 +17,11 @@ from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.raft.configuration import Configuration
 from tenfold.cluster.raft.messages import NOBODY, HardState, SnapshotPoint
 from tenfold.cluster.ring.ring import shard_of
+from tenfold.extensions.postgres.engine.lease import STATE_KEY
 from tenfold.node.backup import postgres
 from tenfold.node.backup.file_format import ShardHeading
 from tenfold.node.engines.database.counters import advance_counters
 from tenfold.node.engines.kv.machine import KvMachine
-from tenfold.node.engines.postgres.lease import STATE_KEY
 from tenfold.node.engines.stream.transactions import advance_producers
 from tenfold.node.engines.two_phase_commit.participant import Participant
 from tenfold.node.replication.state_machine.interface import Stamp

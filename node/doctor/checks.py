@@ -26,7 +26,7 @@ from tenfold.cluster.installation import install_command
 from tenfold.cluster.limits import DEFAULT, FILES_MAX, max_clients_for
 from tenfold.cluster.local.free_ports import free_ports, is_free
 from tenfold.cluster.protocols import STANDARD_PORTS
-from tenfold.node.engines.postgres import programs
+from tenfold.extensions.postgres.engine import programs
 
 OK = "ok"
 WARN = "warn"

@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from tenfold.client import items
+from tenfold.extensions.items import client as items
 from tests.process import surface
 from tests.process.releases import COMMITS, folder_of
 

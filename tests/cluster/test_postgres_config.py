@@ -2,7 +2,7 @@
 
 import pytest
 
-from tenfold.cluster.postgres_config import decode_settings, problem_with_setting
+from tenfold.extensions.postgres.engine.config_file import decode_settings, problem_with_setting
 
 
 @pytest.mark.parametrize(

@@ -95,7 +95,7 @@ def test_the_demo_runs_without_postgres(installed, tmp_path):
     program = """
 import sys
 import tenfold
-from tenfold.node.engines.postgres import programs
+from tenfold.extensions.postgres.engine import programs
 programs.REQUIRED_PROGRAMS = ("no-such-program",)
 sys.argv[1:] = ["demo"]
 tenfold.main()

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
+from tenfold.extensions.postgres.engine.sockets import peer_of, peer_socket
 from tenfold.node import directories
-from tenfold.node.engines.postgres.sockets import peer_of, peer_socket
 
 
 @pytest.mark.parametrize("is_linked", [False, True])

@@ -83,8 +83,8 @@ def imports_in_functions():
 def setup_before(file_name, earlier_code):
     if file_name == "cluster/security/certificates.py":  # A node with TLS issues its certificate before it starts.
         return f"{START}; from cryptography import x509"
-    if file_name.startswith("client/edge/"):
-        return f"{START}; import tenfold.node.protocols.edge.endpoint"
+    if file_name.startswith("extensions/edge/client/"):
+        return f"{START}; import tenfold.extensions.edge.protocols.edge.endpoint"
     return f"{START}; {LOAD_CLIENT}" if file_name.startswith("client/") or "host.client()" in earlier_code else START
 
 

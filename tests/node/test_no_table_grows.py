@@ -10,20 +10,20 @@ import pytest
 from tenfold.chaos.selftest.sim.runtime.loop import SimLoop
 from tenfold.client.client import Client
 from tenfold.client.stream.windows import count, tumbling
+from tenfold.extensions.items.engine.background import ItemTasks
+from tenfold.extensions.kafka.protocols.kafka.messages import ApiKey
 from tenfold.node.engines.background import local_sql
 from tenfold.node.engines.blob.background import BlobTasks
 from tenfold.node.engines.blob.chunk_service import ChunkService
 from tenfold.node.engines.database.background import MigrationTasks
-from tenfold.node.engines.items.background import ItemTasks
 from tenfold.node.engines.queue.background import QueueTasks
 from tenfold.node.engines.two_phase_commit import recovery
-from tenfold.node.protocols.kafka.messages import ApiKey
 from tenfold.node.storage.chunks import ChunkFiles
 from tenfold.node.storage.folder import RealFolder
 from tenfold.proto.gen.blob_pb2 import BlobAbout, BlobOp
 from tests.client.cache.cache_world import DATABASES, CacheWorld
+from tests.extensions.kafka.protocols.kafka_world import Kafka, offsets
 from tests.node.cluster_world import FAST
-from tests.node.protocols.kafka.kafka_world import Kafka, offsets
 
 pytestmark = pytest.mark.long
 

@@ -25,7 +25,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from tenfold import SyncClient
-from tests.node.protocols.gcs.gcs_client import storage_client
+from tests.extensions.gcs.protocols.gcs_client import storage_client
 from tests.waiting import eventually
 
 TIMEOUT_S = 60

@@ -9,8 +9,8 @@ import pytest
 import redis
 from neo4j.exceptions import TransientError
 
-from tenfold.client.cli.commands.graph.connection import open_driver
 from tenfold.client.sync_cluster import SyncLocalCluster
+from tenfold.extensions.graph.commands.connection import open_driver
 from tests.process.command import wait_until
 
 pytestmark = pytest.mark.long

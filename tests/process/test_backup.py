@@ -13,7 +13,7 @@ import redis
 
 from tenfold import Client, LocalCluster
 from tenfold.cluster.ring.ring import shard_of
-from tenfold.node.engines.postgres.programs import find
+from tenfold.extensions.postgres.engine.programs import find
 from tests.process.command import REPOSITORY, TENFOLD
 
 pytestmark = pytest.mark.long

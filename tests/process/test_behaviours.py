@@ -20,7 +20,7 @@ from botocore.exceptions import BotoCoreError, ClientError, ReadTimeoutError
 from tenfold.client.sync_cluster import SyncLocalCluster
 from tenfold.cluster.faults.rule import Rule
 from tenfold.node.faults import late_writes
-from tests.node.protocols.postgres.sessions import SESSIONS
+from tests.extensions.postgres.protocols.sessions import SESSIONS
 from tests.process.endpoint_faults import HOUR, aws_error
 from tests.process.gates import open_gate
 from tests.process.protocol_drivers import DRIVERS

@@ -14,7 +14,7 @@ from tests.process.command import REPOSITORY, run_json, run_text, running_cluste
 
 pytestmark = pytest.mark.long
 
-ECHO_SERVER = REPOSITORY / "tests/chaos/programs/serving/echo_server.py"
+ECHO_SERVER = REPOSITORY / "tests/extensions/explorer/serving/echo_server.py"
 REDIS_SERVER = """
 import os, redis
 from flask import Flask

@@ -11,11 +11,11 @@ import redis
 from confluent_kafka import Consumer, KafkaException, Producer
 
 from tenfold import Client, SyncClient, SyncLocalCluster, TenfoldError
-from tenfold.node.engines.zookeeper.model import Event, Mode, Op
+from tenfold.extensions.zookeeper.engine.model import Event, Mode, Op
 from tenfold.proto.gen.stream_group_pb2 import GroupOp, GroupResult, GroupTopic
 from tenfold.proto.gen.trace_pb2 import ExpireRequest
 from tenfold.proto.gen.txn_pb2 import TxnOp
-from tests.node.protocols.zookeeper.frames import FrameClient, create
+from tests.extensions.zookeeper.protocols.frames import FrameClient, create
 from tests.process.command import LIMIT_S, wait_until
 from tests.process.gates import open_gate
 

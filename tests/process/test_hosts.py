@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tenfold.node.engines.postgres import programs
+from tenfold.extensions.postgres.engine import programs
 from tests.process.command import REPOSITORY, TENFOLD
 from tests.process.hosts.cluster import PORT, running_hosts
 from tests.process.hosts.network import BRIDGE, SERVICE_NAME, TIMEOUT_S, why_unavailable

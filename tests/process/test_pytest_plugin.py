@@ -9,8 +9,8 @@ from pathlib import Path
 import psutil
 import pytest
 
+from tests.extensions.explorer.process.pytest_project.project import PYTEST, Project
 from tests.process.command import LIMIT_S, is_alive, wait_until
-from tests.process.pytest_project.project import PYTEST, Project
 
 USER_TESTS = Path(__file__).with_name("pytest_project") / "user_tests.py"
 
@@ -25,7 +25,7 @@ def test_a_run_that_does_not_use_the_fixture_imports_next_to_nothing(project):
         "import sys\n"
         "def test_modules():\n"
         "    ours = sorted(name for name in sys.modules if name.partition('.')[0] == 'tenfold')\n"
-        "    others = [name for name in ours if name not in 'tenfold.chaos.programs.in_process.pytest_plugin.plugin']\n"
+        "    others = [name for name in ours if name not in 'tenfold.extensions.explorer.in_process.pytest_plugin.plugin']\n"
         "    assert others == ['tenfold.moved', 'tenfold.pytest_plugin']\n"
         "    assert not {'grpc', 'google.protobuf', 'msgspec', 'psutil', 'typer'} & sys.modules.keys()\n"
         "    import tenfold.cluster.errors\n"

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tenfold.node.engines.postgres import programs
+from tenfold.extensions.postgres.engine import programs
 from tests.process.command import REPOSITORY
 from tests.process.power.ledger import SERVICES
 from tests.process.power.machine import NotOurImage, require_own_image

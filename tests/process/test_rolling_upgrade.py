@@ -17,7 +17,7 @@ from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.nemesis.blob_redundancy import count_tolerated_losses, layouts_by_chunk
 from tenfold.chaos.selftest.experiment import Options, keep_logs, run_on
 from tenfold.chaos.selftest.recovery import node_logs
-from tests.node.protocols.zookeeper.frames import FrameClient, create
+from tests.extensions.zookeeper.protocols.frames import FrameClient, create
 from tests.process.cache_callers import using_cache
 from tests.process.command import LIMIT_S, REPOSITORY, run_failing, run_json, run_text, wait_until
 from tests.process.hosts.cluster import running_hosts

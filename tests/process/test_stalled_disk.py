@@ -12,7 +12,7 @@ from tenfold.client.client import Client
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.local.local_cluster import LocalCluster
-from tests.process.postgres_primary import find_primary
+from tests.extensions.postgres.process.postgres_primary import find_primary
 
 WITHIN_S = 30
 """Far longer than a failover on a busy host, and far shorter than the hang."""

@@ -7,13 +7,13 @@ import socket
 import pytest
 import redis
 
-from tenfold.chaos.programs.explore.command.session import ExploreOptions, build_explored_experiment, explore
-from tenfold.chaos.programs.runtime.experiment_file import format_experiment
-from tenfold.chaos.programs.runtime.options import Options, build_experiment
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.local import free_ports
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.protocols import STANDARD_PORTS, update_settings
+from tenfold.extensions.explorer.explore.command.session import ExploreOptions, build_explored_experiment, explore
+from tenfold.extensions.explorer.runtime.experiment_file import format_experiment
+from tenfold.extensions.explorer.runtime.options import Options, build_experiment
 from tenfold.node.protocols.endpoints.listeners import OwnSocket, listen
 
 

@@ -28,14 +28,14 @@ NOT_IN_A_NODE = (
         f"tenfold.node.protocols.{name}"
         for name in ("dynamodb", "edge", "elasticsearch", "gcs", "kafka", "kinesis", "s3", "sqs")
     ),
-    "tenfold.node.protocols.memcached",
-    "tenfold.node.protocols.bolt",
+    "tenfold.extensions.memcached.protocols.memcached",
+    "tenfold.extensions.graph.protocols.bolt",
     # Of Postgres, only the search for its programs is loaded, to tell whether SQL can be offered.
-    *("tenfold.node.engines.postgres.base_backup", "tenfold.node.engines.postgres.settings"),
+    *("tenfold.extensions.postgres.engine.base_backup", "tenfold.extensions.postgres.engine.settings"),
     "neo4j",
-    *("tenfold.node.protocols.zookeeper", "tenfold.node.engines.zookeeper.model", "kazoo"),
-    *("tenfold.node.protocols.mongodb", "bson"),
-    *("cassandra", "tenfold.node.protocols.cassandra", "tenfold.node.engines.items.cells"),
+    *("tenfold.extensions.zookeeper.protocols.zookeeper", "tenfold.extensions.zookeeper.engine.model", "kazoo"),
+    *("tenfold.extensions.mongodb.protocols.mongodb", "bson"),
+    *("cassandra", "tenfold.extensions.cassandra.protocols.cassandra", "tenfold.extensions.items.engine.cells"),
 )
 NOT_IN_A_SHORT_COMMAND = (
     *SLOW_LIBRARIES,
@@ -43,7 +43,7 @@ NOT_IN_A_SHORT_COMMAND = (
     *(f"tenfold.client.{name}" for name in ("blob", "cache", "edge", "items", "lock", "queue", "search", "stream")),
 )
 """`ssl` is missing from both lists because asyncio imports it."""
-NOT_IN_THE_CORE = ("tenfold.chaos.programs", "tenfold.node.engines.postgres")
+NOT_IN_THE_CORE = ("tenfold.extensions.explorer", "tenfold.extensions.postgres.engine")
 
 LIST_MODULES_AT_EXIT = (
     "import atexit, runpy, sys\n"

@@ -9,8 +9,8 @@ from unittest.mock import Mock
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
-from tenfold.chaos.selftest.services.stream.kafka.member import Reader
 from tenfold.client.client import Client
+from tenfold.extensions.kafka.checks.kafka.member import Reader
 from tests.process.command import read_line, run_failing, run_json, run_text, start_command, tenfold
 
 

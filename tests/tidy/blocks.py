@@ -9,7 +9,7 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
-from tenfold.node.engines.postgres import programs
+from tenfold.extensions.postgres.engine import programs
 from tests.tidy import tree
 
 BLOCK = re.compile(

@@ -54,7 +54,7 @@ def test_no_message_help_text_or_lesson_names_a_page_by_its_path():
     mentions = [name for name in filter(is_product, tree.text_files()) if PATH_OF_A_PAGE.search(tree.read(name))]
     in_code = [name for name in mentions if name.endswith(".py")]
     assert not [name for name in in_code if any(map(PATH_OF_A_PAGE.search, visible_strings(tree.syntax(name))))]
-    assert not [name for name in mentions if name.startswith("chaos/learn/lessons/")]
+    assert not [name for name in mentions if name.startswith("extensions/lessons/lessons/")]
     assert not [name for name in mentions if re.match(r"examples/\w+/README", name)], "`tenfold example` copies these"
 
 

@@ -18,7 +18,7 @@ from tenfold.bench.harness.load import ProcessUsage
 from tenfold.bench.harness.targets import Target
 from tenfold.bench.internal.space.usage import MIB
 from tenfold.cluster.local.local_cluster import LocalCluster
-from tenfold.node.engines.graph.limits import GRAPH_ENTITIES_MAX
+from tenfold.extensions.graph.engine.limits import GRAPH_ENTITIES_MAX
 
 NODES = 2000
 RELATIONSHIPS_PER_NODE = 4

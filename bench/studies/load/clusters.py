@@ -15,7 +15,7 @@ from tenfold.bench.studies.load.options import (
     parse_share,
     refuse_options,
 )
-from tenfold.chaos.programs.runtime.cpu_meter import CpuMeter
+from tenfold.chaos.base.cpu_meter import CpuMeter
 from tenfold.client.cli.cluster.options import parse_zones
 from tenfold.client.cli.output import Exit, fail
 from tenfold.client.core.arguments import parse_addresses

@@ -34,13 +34,13 @@ from tenfold.bench.studies.replication.cases import (
     erasure_code,
 )
 from tenfold.bench.studies.replication.checked_keys import CheckedKeys
-from tenfold.client.cli.commands.sql.replication import ElectionState
 from tenfold.client.kv import Consistency
 from tenfold.client.node_roles import POSTGRES_STATE_KEY
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.formats.chunks import BLOCK_BYTES
 from tenfold.cluster.local.launcher import poll_until
-from tenfold.node.engines.postgres import programs
+from tenfold.extensions.postgres.commands.replication import ElectionState
+from tenfold.extensions.postgres.engine import programs
 
 if TYPE_CHECKING:
     from psycopg import AsyncConnection

@@ -57,7 +57,7 @@ class LaggingStandbyRounds(FaultRounds):
         This only selects the node to kill and checks nothing. If a deposed primary still runs beside the new one, the
         later node in the cluster's order is returned. If two primaries lose commits, the checker reports that.
         """
-        from tenfold.node.engines.postgres.errors import ServerError
+        from tenfold.extensions.postgres.engine.errors import ServerError
 
         primary: str | None = None
         for node in self._cluster.nodes:
@@ -72,9 +72,9 @@ class LaggingStandbyRounds(FaultRounds):
     async def _query(self, node: str, statement: str) -> list[tuple[object, ...]]:
         """Run a statement directly on a node's server, as the superuser, and return its rows. Raises ServerError."""
         # Imported late, because every chaos command loads this module and psycopg is slow to import.
-        from tenfold.node.engines.postgres.programs import FOLDER
-        from tenfold.node.engines.postgres.sockets import SERVER_SOCKET
-        from tenfold.node.engines.postgres.superuser import query
+        from tenfold.extensions.postgres.engine.programs import FOLDER
+        from tenfold.extensions.postgres.engine.sockets import SERVER_SOCKET
+        from tenfold.extensions.postgres.engine.superuser import query
 
         return await query(str(self._cluster.layout.node_directory(node) / FOLDER / SERVER_SOCKET), statement)
 

@@ -8,23 +8,23 @@ from functools import partial
 from tenfold.chaos.selftest.bugs.patch import collect_bugs, plant
 from tenfold.client.transaction import BufferedOp, ItemAddress, Transaction
 from tenfold.cluster.ports import ReadView
+from tenfold.extensions.cassandra.protocols.cassandra import commits
+from tenfold.extensions.cassandra.protocols.cassandra.rows import RowView
+from tenfold.extensions.graph.engine import transaction as graph
+from tenfold.extensions.graph.engine.worker_pool import Worker
+from tenfold.extensions.items.engine.store import RowKey, Store
+from tenfold.extensions.mongodb.engine import changes, staging
+from tenfold.extensions.mongodb.engine.collection import Collection
+from tenfold.extensions.zookeeper.engine import tree
 from tenfold.node.engines.cache.durable.execution import Executor
 from tenfold.node.engines.database.base import CallContext
-from tenfold.node.engines.graph import transaction as graph
-from tenfold.node.engines.graph.worker_pool import Worker
-from tenfold.node.engines.items.store import RowKey, Store
 from tenfold.node.engines.kv import machine as kv
-from tenfold.node.engines.mongodb import changes, staging
-from tenfold.node.engines.mongodb.collection import Collection
-from tenfold.node.engines.zookeeper import tree
-from tenfold.node.protocols.cassandra import commits
-from tenfold.node.protocols.cassandra.rows import RowView
 from tenfold.proto.gen.items_pb2 import ItemOp, ItemResult, ItemTable
 from tenfold.proto.gen.kv_pb2 import KvCompare
 from tenfold.proto.gen.mongodb_pb2 import MongoView
 from tenfold.proto.gen.zookeeper_pb2 import ZkRequest
 
-ROW_LISTS = "tenfold.chaos.selftest.services.sql.append_postgres.workload:RowLists"
+ROW_LISTS = "tenfold.extensions.postgres.checks.append_postgres.workload:RowLists"
 ORIGINAL_READ_AND_WRITE = Store._read_and_write
 ORIGINAL_COMPARISON_HOLDS = kv.KvMachine._comparison_holds
 ORIGINAL_IS_UNCHANGED = Executor.is_unchanged

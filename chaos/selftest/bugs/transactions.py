@@ -15,9 +15,9 @@ import json
 from collections.abc import Awaitable, Sequence
 
 from tenfold.chaos.selftest.bugs.patch import Patch, collect_bugs, plant
-from tenfold.client.items import Items
 from tenfold.client.txn.coordinator import Coordinator
 from tenfold.client.txn.requests import QueryOutcome, parse_answer
+from tenfold.extensions.items.client import Items
 from tenfold.node.engines.two_phase_commit.participant import Participant
 from tenfold.proto.gen.items_pb2 import ItemAnswer
 from tenfold.proto.gen.txn_pb2 import Intent, Txn, TxnOp, TxnQuery, TxnResult

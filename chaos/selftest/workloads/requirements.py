@@ -46,7 +46,7 @@ def load_model(path: Path) -> object:
 def require_postgres(workloads: Iterable[str], cluster_directory: Path) -> None:
     """Raise InvalidArgument if a workload needs Postgres, and a new cluster in this directory would have none."""
     if users := [workload for workload in workloads if load_spec(workload).needs_postgres]:
-        from tenfold.node.engines.postgres import programs  # Other runs need not import it.
+        from tenfold.extensions.postgres.engine import programs  # Other runs need not import it.
 
         try:
             programs.find(cluster_directory)

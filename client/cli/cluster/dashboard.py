@@ -34,9 +34,9 @@ async def ui(
     The dashboard shows nodes, shards, traffic and the data of every service, and it can inject faults. The command
     prints its URL, which contains a secret token and works only on this host.
     """
-    from tenfold.client.cli.commands.edge.workers import open_listener
     from tenfold.client.ui.connection import Connection
     from tenfold.client.ui.server import serve
+    from tenfold.extensions.edge.commands.workers import open_listener
 
     # The dashboard adds this option to the `tenfold` commands that it shows to the user. The directory is the
     # DEFAULT_DIRECTORY object itself only if --dir was not passed.

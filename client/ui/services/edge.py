@@ -12,10 +12,10 @@ from typing import TypeVar
 import msgspec
 
 from tenfold.client.client import Client
-from tenfold.client.edge.spec import PREFIX, Route, Service
 from tenfold.client.ui.connection import Connection
 from tenfold.client.ui.services.formatting import code_cell, printable
 from tenfold.client.ui.services.page import Cell, Hint, Page, Query, Table, badge, number, page_by_name
+from tenfold.extensions.edge.client.spec import PREFIX, Route, Service
 
 Entry = TypeVar("Entry", Route, Service)
 

@@ -14,10 +14,10 @@ from typing import NamedTuple
 import msgspec
 
 from tenfold.client.client import Client
-from tenfold.client.search import ATTACHMENT_PREFIX, AttachmentState
 from tenfold.client.ui.connection import Connection
 from tenfold.client.ui.services.formatting import NO_VALUE, code_cell, duration_cell, printable
 from tenfold.client.ui.services.page import Cell, Hint, Page, Query, Table, badge, number, page_by_name
+from tenfold.extensions.search.client import ATTACHMENT_PREFIX, AttachmentState
 from tenfold.proto.gen.search_pb2 import SearchQuery
 
 COUNT_QUERY = b'{"size":0}'
@@ -25,7 +25,7 @@ COUNT_QUERY = b'{"size":0}'
 
 
 class Index(NamedTuple):
-    """The part of an index's definition that is shown. See node/engines/search/definitions.py."""
+    """The part of an index's definition that is shown. See extensions/search/engine/definitions.py."""
 
     name: str
     number: int

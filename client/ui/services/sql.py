@@ -13,11 +13,11 @@ from typing import NamedTuple
 
 import msgspec
 
-from tenfold.client.cli.commands.sql.replication import STANDBY_LAG_QUERY, ElectionState, Lag
 from tenfold.client.node_roles import POSTGRES_STATE_KEY
 from tenfold.client.ui.connection import PRINCIPAL, Connection
 from tenfold.client.ui.services.formatting import NO_VALUE, format_duration, size_cell
 from tenfold.client.ui.services.page import Cell, Hint, Page, Query, Table, badge
+from tenfold.extensions.postgres.commands.replication import STANDBY_LAG_QUERY, ElectionState, Lag
 
 LAG_LIFETIME_S = 5.0
 """How long the lag is cached. Reading it takes an SQL query, which counts as traffic."""

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import asyncio
 
-from tenfold.client.cli.commands.items.documents import format_item
 from tenfold.client.client import Client
-from tenfold.client.items.documents import Item
 from tenfold.client.ui.connection import Connection
 from tenfold.client.ui.services.formatting import code_cell, entry_link, expandable_cell, printable
 from tenfold.client.ui.services.page import PAGE_ROWS, Cell, Hint, Page, Query, Table, page_by_name
+from tenfold.extensions.items.client.documents import Item
+from tenfold.extensions.items.commands.documents import format_item
 
 
 async def browse(connection: Connection, query: Query) -> Page:

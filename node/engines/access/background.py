@@ -107,8 +107,8 @@ async def _read_table_ids_and_names(host: EngineHost) -> list[tuple[str, str]]:
     scanned page by page in each shard.
     """
     items = (await host.client()).items
-    from tenfold.client.items import query  # Imported late, because most nodes never load the client.
-    from tenfold.client.items.schema import TABLES
+    from tenfold.extensions.items.client import query  # Imported late, because most nodes never load the client.
+    from tenfold.extensions.items.client.schema import TABLES
 
     tables = []
     for shard in items.shards:

@@ -10,10 +10,10 @@ from __future__ import annotations
 import math
 
 from tenfold.cluster.ports import View
+from tenfold.extensions.zookeeper.engine.events import EventLog
 from tenfold.node.engines.database.connection import ApplicationFactory, Connection
 from tenfold.node.engines.database.id_time import begin_era
 from tenfold.node.engines.database.pages import HEADER, HEADER_KEY, AppliedPages, PageStore
-from tenfold.node.engines.zookeeper.events import EventLog
 
 COMMITS_PER_SEARCH_SEQ = 1024
 """The sequence number of search documents has only 40 bits, so its floor is the commit number divided by this."""

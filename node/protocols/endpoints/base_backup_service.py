@@ -19,8 +19,8 @@ class BaseBackupService:
 
         The node's directory is the working directory. Fails with UNAVAILABLE if the node has no Postgres data.
         """
-        await load_module("tenfold.node.engines.postgres.base_backup")
-        from tenfold.node.engines.postgres import base_backup, programs
+        await load_module("tenfold.extensions.postgres.engine.base_backup")
+        from tenfold.extensions.postgres.engine import base_backup, programs
 
         if not programs.DATA.exists():
             raise TenfoldError(Code.UNAVAILABLE, "cannot back up Postgres: this node has no copy of it")

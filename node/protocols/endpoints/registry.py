@@ -48,6 +48,7 @@ from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX, PROTOCOLS, STAN
 from tenfold.cluster.security.addresses import canonical_host, join_address, split_address
 from tenfold.cluster.security.closed_clients import delay_closes
 from tenfold.cluster.security.listening import bind_and_listen, resolve_family
+from tenfold.extensions.aws.protocols.aws_fallback.reset import FallbackReset
 from tenfold.node.app import Node
 from tenfold.node.engines.background import BackgroundTasks
 from tenfold.node.engines.host import Parts
@@ -59,7 +60,6 @@ from tenfold.node.faults.node_faults import NodeFaults
 from tenfold.node.late_imports import load_module
 from tenfold.node.metrics.requests import RequestCounters
 from tenfold.node.placement.serving import CHECK_EVERY_S
-from tenfold.node.protocols.aws_fallback.reset import FallbackReset
 from tenfold.node.protocols.endpoints.listeners import BACKLOG, Address, OwnSocket
 from tenfold.node.protocols.endpoints.peer_port import START_PREFIX, PeerPort
 from tenfold.node.protocols.endpoints.release import ClientRelease

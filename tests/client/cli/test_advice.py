@@ -7,8 +7,6 @@ import pytest
 
 from tenfold import compose
 from tenfold.chaos.nemesis.catalog import FAULTS
-from tenfold.chaos.programs.runtime import selection
-from tenfold.chaos.programs.runtime.experiment import FAULT_NAMES
 from tenfold.chaos.selftest.sim.faults import schedule
 from tenfold.client.cli import overview
 from tenfold.client.cli.cluster.targets import resolve_roles
@@ -16,6 +14,8 @@ from tenfold.client.cli.commands.fault import _warn_about_missing_units
 from tenfold.client.cli.output import Failure, run_app
 from tenfold.cluster.faults import commands as fault_commands
 from tenfold.cluster.renamed import standard_fault_name
+from tenfold.extensions.explorer.runtime import selection
+from tenfold.extensions.explorer.runtime.experiment import FAULT_NAMES
 from tests.client.cli.command_tree import COMMANDS, parse
 
 

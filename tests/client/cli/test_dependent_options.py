@@ -5,8 +5,9 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 import typer
 
-from tenfold.client.cli.commands import cache, items
+from tenfold.client.cli.commands import cache
 from tenfold.client.cli.commands.stream.windows import windows
+from tenfold.extensions.items import commands as items
 
 
 @pytest.mark.parametrize(("iterations", "reports"), [(None, 1), (3, 3)])

@@ -10,7 +10,6 @@ from tenfold import LocalCluster, SyncLocalCluster, compose
 from tenfold.chaos.selftest.sim.workloads.combined import all_workloads
 from tenfold.client.cache import Cache, SyncCache
 from tenfold.client.cli.output import run_app
-from tenfold.client.edge import Edge
 from tenfold.client.lock.held import Held
 from tenfold.client.queue import Queue, SyncQueue
 from tenfold.client.stream import Stream
@@ -19,6 +18,7 @@ from tenfold.client.transaction import SyncTransaction, Transaction
 from tenfold.client.txn.coordinator import Coordinator
 from tenfold.cluster import renamed
 from tenfold.cluster.errors import InvalidArgument
+from tenfold.extensions.edge.client import Edge
 from tenfold.proto.gen.stream_group_pb2 import GroupPart
 from tests.client.cli.command_tree import COMMANDS, parse
 from tests.tidy import tree

@@ -2,9 +2,9 @@
 
 import pytest
 
-from tenfold.client.items import Items
 from tenfold.client.txn.service import StoreClient
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.extensions.items.client import Items
 from tenfold.proto.gen.items_pb2 import ItemAnswer, ItemOp, ItemQuery, ItemResult
 from tenfold.proto.gen.txn_pb2 import TxnOp
 from tests.node.engines.database.store_world import OneShard

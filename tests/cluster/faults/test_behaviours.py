@@ -7,8 +7,6 @@ import pytest
 from botocore.session import get_session
 from kio.schema.errors import ErrorCode
 
-from tenfold.chaos.programs.runtime.experiment import Fault
-from tenfold.chaos.programs.runtime.experiment_file import Overrides, format_timeline_entry, read_experiment
 from tenfold.cluster.errors import InvalidArgument
 from tenfold.cluster.faults.behaviours import faults_file
 from tenfold.cluster.faults.controller import Faults
@@ -16,6 +14,8 @@ from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.faults.signatures import FaultMethods
 from tenfold.cluster.faults.targets import PROTOCOL_NAMES, behaviours_of, operations_for
+from tenfold.extensions.explorer.runtime.experiment import Fault
+from tenfold.extensions.explorer.runtime.experiment_file import Overrides, format_timeline_entry, read_experiment
 
 
 @pytest.mark.parametrize(

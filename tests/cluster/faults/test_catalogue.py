@@ -14,21 +14,21 @@ from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.faults.targets import TARGETS, behaviours_of
 from tenfold.cluster.protocols import CATALOGUES, SERVICE_NAMES
+from tenfold.extensions.dynamodb.protocols.dynamodb.shapes import SHAPES as DYNAMODB_SHAPES
+from tenfold.extensions.elasticsearch.protocols.elasticsearch.endpoint import ElasticsearchEndpoint
+from tenfold.extensions.elasticsearch.protocols.elasticsearch.faults import operation_name
+from tenfold.extensions.graph.engine.cypher import classification
+from tenfold.extensions.kafka.protocols.kafka.endpoint import build_apis
+from tenfold.extensions.kafka.protocols.kafka.faults import OPERATION_NAMES as KAFKA_NAMES
+from tenfold.extensions.kinesis.protocols.kinesis.shapes import SHAPES as KINESIS_SHAPES
+from tenfold.extensions.memcached.protocols.memcached.parser import LINE_PARSERS, STORAGE_COMMANDS
+from tenfold.extensions.mongodb.protocols.mongodb.command import WRITING_AGGREGATE
+from tenfold.extensions.mongodb.protocols.mongodb.server import HANDLERS as MONGODB_HANDLERS
+from tenfold.extensions.s3.protocols.s3.operations import OPERATIONS as S3_OPERATIONS
+from tenfold.extensions.sns.protocols.sns.shapes import SHAPES as SNS_SHAPES
+from tenfold.extensions.sqs.protocols.sqs.shapes import SHAPES as SQS_SHAPES
 from tenfold.node.engines.cache.commands.table import PUBLIC
-from tenfold.node.engines.graph.cypher import classification
-from tenfold.node.protocols.dynamodb.shapes import SHAPES as DYNAMODB_SHAPES
-from tenfold.node.protocols.elasticsearch.endpoint import ElasticsearchEndpoint
-from tenfold.node.protocols.elasticsearch.faults import operation_name
-from tenfold.node.protocols.kafka.endpoint import build_apis
-from tenfold.node.protocols.kafka.faults import OPERATION_NAMES as KAFKA_NAMES
-from tenfold.node.protocols.kinesis.shapes import SHAPES as KINESIS_SHAPES
-from tenfold.node.protocols.memcached.parser import LINE_PARSERS, STORAGE_COMMANDS
-from tenfold.node.protocols.mongodb.command import WRITING_AGGREGATE
-from tenfold.node.protocols.mongodb.server import HANDLERS as MONGODB_HANDLERS
 from tenfold.node.protocols.redis.dispatch import CONNECTION_COMMANDS
-from tenfold.node.protocols.s3.operations import OPERATIONS as S3_OPERATIONS
-from tenfold.node.protocols.sns.shapes import SHAPES as SNS_SHAPES
-from tenfold.node.protocols.sqs.shapes import SHAPES as SQS_SHAPES
 from tenfold.node.protocols.typed_grpc import rights as typed_rights
 from tenfold.node.services import operation_names
 

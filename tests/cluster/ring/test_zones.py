@@ -8,7 +8,7 @@ from tenfold.cluster.errors import InvalidArgument
 from tenfold.cluster.ring.placement import Planner
 from tenfold.cluster.ring.shard_map import first_map
 from tenfold.cluster.ring.zones import critical_zones, expand_zones, is_majority
-from tenfold.node.engines.postgres.election import State, next_voters, non_voters
+from tenfold.extensions.postgres.engine.election import State, next_voters, non_voters
 from tests.cluster.ring.map_helpers import CLUSTER, apply_moves, loads, new_map
 
 LAYOUTS = ["a" * a + "b" * b + "c" * c for a, b, c in product((1, 2, 3, 5), (1, 2, 3), (1, 2))]

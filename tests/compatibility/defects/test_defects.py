@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tenfold.chaos.programs.runtime.commands import search_path
 from tenfold.cluster.local.free_ports import free_ports
+from tenfold.extensions.explorer.runtime.commands import search_path
 from tests.process.command import wait_until
 
 pytestmark = pytest.mark.compatibility

@@ -2,7 +2,7 @@
 
 Each test runs a worker with one job, and all of its periodic tasks. If a new version of a library sends a request that
 we do not know as housekeeping, it shows here as a further step of the job. Read its source, and add the request to
-chaos/programs/gating/job_queues.
+extensions/explorer/gating/job_queues.
 """
 
 import sys
@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from tenfold.chaos.programs.explore.command.program_runner import program_runner
-from tenfold.chaos.programs.gating.pacing import Pacing
-from tenfold.chaos.programs.runtime.experiment import Experiment, Process
+from tenfold.extensions.explorer.explore.command.program_runner import program_runner
+from tenfold.extensions.explorer.gating.pacing import Pacing
+from tenfold.extensions.explorer.runtime.experiment import Experiment, Process
 
 CELERY = f"{sys.executable} celery_jobs.py {{mode}} jobs"
 RQ = f"{sys.executable} rq_jobs.py {{mode}} jobs"

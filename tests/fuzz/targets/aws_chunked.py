@@ -12,8 +12,8 @@ import zlib
 from aiohttp import StreamReader
 
 from tenfold.cluster.formats.aws_signatures import ChunkSigner
-from tenfold.node.protocols.s3.errors import S3Error
-from tenfold.node.protocols.s3.payload import Payload
+from tenfold.extensions.s3.protocols.s3.errors import S3Error
+from tenfold.extensions.s3.protocols.s3.payload import Payload
 from tests.fuzz.inputs import cut_into_pieces
 
 INPUT_BYTES_MAX = 4000

@@ -2,11 +2,11 @@
 
 from contextlib import suppress
 
-from tenfold.node.engines.graph.errors import GraphError
-from tenfold.node.engines.graph.values import encoding
-from tenfold.node.protocols.bolt import codec
-from tenfold.node.protocols.bolt.errors import BoltError
-from tenfold.node.protocols.bolt.options import TransactionOptions, parse_options
+from tenfold.extensions.graph.engine.errors import GraphError
+from tenfold.extensions.graph.engine.values import encoding
+from tenfold.extensions.graph.protocols.bolt import codec
+from tenfold.extensions.graph.protocols.bolt.errors import BoltError
+from tenfold.extensions.graph.protocols.bolt.options import TransactionOptions, parse_options
 
 INPUT_BYTES_MAX = 400
 DICTIONARY = [

@@ -5,9 +5,9 @@ Only S3Error escapes, and its XML can be sent. Adding statements to a policy nev
 
 from contextlib import suppress
 
-from tenfold.node.protocols.aws.documents import xml_response
-from tenfold.node.protocols.s3.bucket_policy import AccessRequest, Effect, Policy, parse_policy
-from tenfold.node.protocols.s3.errors import S3Error
+from tenfold.extensions.aws.protocols.aws.documents import xml_response
+from tenfold.extensions.s3.protocols.s3.bucket_policy import AccessRequest, Effect, Policy, parse_policy
+from tenfold.extensions.s3.protocols.s3.errors import S3Error
 
 INPUT_BYTES_MAX = 4096
 CONTEXT = {"aws:sourceip": "10.0.0.1", "aws:currenttime": "2026-01-01T00:00:00Z", "s3:max-keys": "7", "s3:prefix": "a"}

@@ -6,20 +6,20 @@ Only CassandraError escapes. A write that is accepted can be encoded for the sha
 from contextlib import suppress
 
 from tenfold.cluster.errors import InvalidArgument
-from tenfold.node.engines.items import cells, partitions
-from tenfold.node.protocols.cassandra import wire
-from tenfold.node.protocols.cassandra.catalog import copy_schema
-from tenfold.node.protocols.cassandra.commits import BoundWrite, Commit
-from tenfold.node.protocols.cassandra.cql import syntax
-from tenfold.node.protocols.cassandra.cql.parser import parse
-from tenfold.node.protocols.cassandra.definitions import apply_statement
-from tenfold.node.protocols.cassandra.describe import describe
-from tenfold.node.protocols.cassandra.errors import CassandraError
-from tenfold.node.protocols.cassandra.reads import PageRead
-from tenfold.node.protocols.cassandra.rows import RowView
-from tenfold.node.protocols.cassandra.schema import Schema
-from tenfold.node.protocols.cassandra.statements import Statement
-from tenfold.node.protocols.cassandra.storage import encode_partition
+from tenfold.extensions.cassandra.protocols.cassandra import wire
+from tenfold.extensions.cassandra.protocols.cassandra.catalog import copy_schema
+from tenfold.extensions.cassandra.protocols.cassandra.commits import BoundWrite, Commit
+from tenfold.extensions.cassandra.protocols.cassandra.cql import syntax
+from tenfold.extensions.cassandra.protocols.cassandra.cql.parser import parse
+from tenfold.extensions.cassandra.protocols.cassandra.definitions import apply_statement
+from tenfold.extensions.cassandra.protocols.cassandra.describe import describe
+from tenfold.extensions.cassandra.protocols.cassandra.errors import CassandraError
+from tenfold.extensions.cassandra.protocols.cassandra.reads import PageRead
+from tenfold.extensions.cassandra.protocols.cassandra.rows import RowView
+from tenfold.extensions.cassandra.protocols.cassandra.schema import Schema
+from tenfold.extensions.cassandra.protocols.cassandra.statements import Statement
+from tenfold.extensions.cassandra.protocols.cassandra.storage import encode_partition
+from tenfold.extensions.items.engine import cells, partitions
 
 INPUT_BYTES_MAX = 1024
 WORDS = """( ) [ ] { } , ; ? :a ' " $$ /* -- . = < >= != + - 0 -1 1e999 NaN 0x00 1h2m null true 99999999999999999999

@@ -5,10 +5,10 @@ Only GraphError escapes. A statement that is classified as a read changes nothin
 
 from contextlib import suppress
 
-from tenfold.node.engines.graph.cypher.classification import Operation, classify
-from tenfold.node.engines.graph.cypher.execution import execute
-from tenfold.node.engines.graph.errors import GraphError
-from tenfold.node.engines.graph.graph_copy import GraphCopy
+from tenfold.extensions.graph.engine.cypher.classification import Operation, classify
+from tenfold.extensions.graph.engine.cypher.execution import execute
+from tenfold.extensions.graph.engine.errors import GraphError
+from tenfold.extensions.graph.engine.graph_copy import GraphCopy
 
 INPUT_BYTES_MAX = 300
 KEYWORDS = b"MATCH OPTIONAL WHERE WITH RETURN MERGE SET DELETE UNWIND AS LIMIT IN CASE NOT OR DISTINCT null true"

@@ -4,8 +4,8 @@ Only PolicyError escapes, and its XML can be sent. An accepted policy can be app
 does not matter.
 """
 
-from tenfold.node.engines.fanout.filters import PolicyError, parse_policy
-from tenfold.node.protocols.aws.documents import xml_response
+from tenfold.extensions.aws.protocols.aws.documents import xml_response
+from tenfold.extensions.sns.engine.filters import PolicyError, parse_policy
 
 INPUT_BYTES_MAX = 4096
 MESSAGES = (

@@ -8,13 +8,13 @@ import asyncio
 from types import SimpleNamespace
 
 from tenfold.cluster.protocols import ProtocolSettings
+from tenfold.extensions.gcs.protocols.gcs import buckets, listings, mime, resources, resumable, uploads
+from tenfold.extensions.gcs.protocols.gcs.call import Call
+from tenfold.extensions.gcs.protocols.gcs.endpoint import GcsEndpoint
+from tenfold.extensions.gcs.protocols.gcs.errors import GcsError, to_gcs_error
+from tenfold.extensions.gcs.protocols.gcs.responses import encode, encode_error
+from tenfold.extensions.gcs.protocols.gcs.routes import ROUTES
 from tenfold.node.faults.hook import RequestHook
-from tenfold.node.protocols.gcs import buckets, listings, mime, resources, resumable, uploads
-from tenfold.node.protocols.gcs.call import Call
-from tenfold.node.protocols.gcs.endpoint import GcsEndpoint
-from tenfold.node.protocols.gcs.errors import GcsError, to_gcs_error
-from tenfold.node.protocols.gcs.responses import encode, encode_error
-from tenfold.node.protocols.gcs.routes import ROUTES
 from tenfold.proto.gen.blob_pb2 import BlobAnswer, BlobObject, BlobQuery, BlobSettings
 
 INPUT_BYTES_MAX = 2048

@@ -11,10 +11,10 @@ from contextlib import suppress
 from h2.connection import H2Connection
 from structlog.testing import capture_logs
 
+from tenfold.extensions.kinesis.protocols.kinesis.errors import KinesisError
+from tenfold.extensions.kinesis.protocols.kinesis.tokens import NextToken, ShardIterator, decode_token
 from tenfold.node.protocols.http import http2
 from tenfold.node.protocols.http.server import Response
-from tenfold.node.protocols.kinesis.errors import KinesisError
-from tenfold.node.protocols.kinesis.tokens import NextToken, ShardIterator, decode_token
 from tests.fuzz.inputs import cut_into_pieces
 
 INPUT_BYTES_MAX = 500

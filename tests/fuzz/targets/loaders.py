@@ -13,15 +13,15 @@ from contextlib import redirect_stderr, suppress
 from pathlib import Path
 from unittest.mock import patch
 
-from tenfold.client.cli.commands.items.documents import Documents as ItemFile
 from tenfold.client.cli.commands.kv.records import RecordFile
-from tenfold.client.cli.commands.search.documents import Documents as DocumentFile
 from tenfold.client.cli.loading import text_files
 from tenfold.client.cli.loading.csv_tables import Table
 from tenfold.client.cli.loading.errors import BadLine
 from tenfold.client.cli.loading.lines import read_line_batches
-from tenfold.client.items.schema import Schema
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.extensions.items.client.schema import Schema
+from tenfold.extensions.items.commands.documents import Documents as ItemFile
+from tenfold.extensions.search.commands.documents import Documents as DocumentFile
 
 INPUT_BYTES_MAX = 4096
 SCHEMA = Schema(

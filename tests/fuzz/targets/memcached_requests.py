@@ -4,13 +4,18 @@ Only MemcachedError escapes from the parser, and what it parses does not depend 
 engine's command for each request on keys runs without an exception, and its reply can be rendered.
 """
 
+from tenfold.extensions.memcached.protocols.memcached.errors import FatalError, MemcachedError
+from tenfold.extensions.memcached.protocols.memcached.key_commands import ENGINE_COMMANDS, render_reply
+from tenfold.extensions.memcached.protocols.memcached.parser import (
+    LINE_PARSERS,
+    STORAGE_COMMANDS,
+    Request,
+    RequestParser,
+)
 from tenfold.node.engines.cache.commands.table import TABLE
 from tenfold.node.engines.cache.memory.memcached import MemcachedKeyspace, MemcachedState, cas_tokens
 from tenfold.node.engines.cache.memory.usage import NodeMemory
 from tenfold.node.engines.cache.resp import encode
-from tenfold.node.protocols.memcached.errors import FatalError, MemcachedError
-from tenfold.node.protocols.memcached.key_commands import ENGINE_COMMANDS, render_reply
-from tenfold.node.protocols.memcached.parser import LINE_PARSERS, STORAGE_COMMANDS, Request, RequestParser
 from tests.fuzz.inputs import cut_into_pieces
 
 INPUT_BYTES_MAX = 1024

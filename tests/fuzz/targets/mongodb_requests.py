@@ -9,18 +9,18 @@ from contextlib import suppress
 import bson
 from bson import json_util
 
-from tenfold.node.engines.mongodb import planner, searches
-from tenfold.node.engines.mongodb.indexes import Index, parse_specification
-from tenfold.node.engines.mongodb.language import dates, geometry, values
-from tenfold.node.engines.mongodb.language.collations import Collating, parse_collation
-from tenfold.node.engines.mongodb.language.errors import MongoError
-from tenfold.node.engines.mongodb.language.expressions import SPECIAL_FORMS
-from tenfold.node.engines.mongodb.language.filters import OPERATORS, compile_filter
-from tenfold.node.engines.mongodb.language.functions import FUNCTIONS
-from tenfold.node.engines.mongodb.language.modifiers import MODIFIERS
-from tenfold.node.engines.mongodb.language.projections import Projection
-from tenfold.node.engines.mongodb.language.updates import Update
-from tenfold.node.protocols.mongodb import wire
+from tenfold.extensions.mongodb.engine import planner, searches
+from tenfold.extensions.mongodb.engine.indexes import Index, parse_specification
+from tenfold.extensions.mongodb.engine.language import dates, geometry, values
+from tenfold.extensions.mongodb.engine.language.collations import Collating, parse_collation
+from tenfold.extensions.mongodb.engine.language.errors import MongoError
+from tenfold.extensions.mongodb.engine.language.expressions import SPECIAL_FORMS
+from tenfold.extensions.mongodb.engine.language.filters import OPERATORS, compile_filter
+from tenfold.extensions.mongodb.engine.language.functions import FUNCTIONS
+from tenfold.extensions.mongodb.engine.language.modifiers import MODIFIERS
+from tenfold.extensions.mongodb.engine.language.projections import Projection
+from tenfold.extensions.mongodb.engine.language.updates import Update
+from tenfold.extensions.mongodb.protocols.mongodb import wire
 
 INPUT_BYTES_MAX = 512
 DICTIONARY = [

@@ -5,9 +5,9 @@ the statement's text.
 """
 
 from tenfold.cluster.errors import InvalidArgument
-from tenfold.node.protocols.dynamodb.errors import DynamoDbError
-from tenfold.node.protocols.dynamodb.partiql.parser import parse_statement
-from tenfold.node.protocols.dynamodb.partiql.statements import format_node
+from tenfold.extensions.dynamodb.protocols.dynamodb.errors import DynamoDbError
+from tenfold.extensions.dynamodb.protocols.dynamodb.partiql.parser import parse_statement
+from tenfold.extensions.dynamodb.protocols.dynamodb.partiql.statements import format_node
 
 INPUT_BYTES_MAX = 8192
 PARAMETERS = [{"S": "text"}, {"N": "1.5"}]

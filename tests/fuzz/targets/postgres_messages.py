@@ -7,10 +7,15 @@ a startup message means the same after the proxy has encoded it again.
 import asyncio
 from types import SimpleNamespace
 
-from tenfold.cluster.formats import postgres_messages as messages
-from tenfold.node.protocols.postgres.client_connection import CANCEL_REQUEST, GSS_REQUEST, SSL_REQUEST, ClientConnection
-from tenfold.node.protocols.postgres.proxy import Proxy, Route
-from tenfold.node.protocols.postgres.server_connection import INSPECTED_KINDS, ServerConnection
+from tenfold.extensions.postgres.engine import wire_messages as messages
+from tenfold.extensions.postgres.protocols.postgres.client_connection import (
+    CANCEL_REQUEST,
+    GSS_REQUEST,
+    SSL_REQUEST,
+    ClientConnection,
+)
+from tenfold.extensions.postgres.protocols.postgres.proxy import Proxy, Route
+from tenfold.extensions.postgres.protocols.postgres.server_connection import INSPECTED_KINDS, ServerConnection
 from tests.fuzz.inputs import cut_into_pieces
 
 INPUT_BYTES_MAX = 2048

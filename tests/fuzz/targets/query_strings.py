@@ -7,11 +7,11 @@ from functools import cache
 
 import tantivy
 
-from tenfold.node.engines.search.errors import ElasticsearchError
-from tenfold.node.engines.search.layout import Layout
-from tenfold.node.engines.search.query.field_queries import FieldQueries
-from tenfold.node.engines.search.query.scanner import Scanner
-from tenfold.node.engines.search.query.translator import Translator
+from tenfold.extensions.search.engine.errors import ElasticsearchError
+from tenfold.extensions.search.engine.layout import Layout
+from tenfold.extensions.search.engine.query.field_queries import FieldQueries
+from tenfold.extensions.search.engine.query.scanner import Scanner
+from tenfold.extensions.search.engine.query.translator import Translator
 
 INPUT_BYTES_MAX = 4096
 FIELDS = {

@@ -10,12 +10,12 @@ from types import SimpleNamespace
 
 import apsw
 
+from tenfold.extensions.zookeeper.engine.model import WRITES, Op, ZooKeeperError, check_path, parent_of
+from tenfold.extensions.zookeeper.engine.store import Store
+from tenfold.extensions.zookeeper.protocols.zookeeper import trace, wire
 from tenfold.node.engines.database.base import CallContext
-from tenfold.node.engines.zookeeper.model import WRITES, Op, ZooKeeperError, check_path, parent_of
-from tenfold.node.engines.zookeeper.store import Store
-from tenfold.node.protocols.zookeeper import trace, wire
 from tenfold.proto.gen.zookeeper_pb2 import ZkBatch, ZkCaller, ZkRequest
-from tests.node.protocols.zookeeper.frames import OPEN, create, encode, multi, set_watches
+from tests.extensions.zookeeper.protocols.frames import OPEN, create, encode, multi, set_watches
 
 INPUT_BYTES_MAX = 1024
 DICTIONARY = [*map(encode, (*Op, -1, -2, 2**31 - 1, "/a", "/a/b", "auth", "digest", "ip")), b"/", b"..", b"\0", b"\xff"]

@@ -14,11 +14,11 @@ from pathlib import Path
 import pytest
 
 from tenfold.cluster.protocols import ProtocolSettings
+from tenfold.extensions.cassandra.protocols.cassandra.endpoint import CassandraServer
+from tenfold.extensions.cassandra.protocols.cassandra.system_tables import SystemRows
 from tenfold.node.faults.ticket import Dropped
-from tenfold.node.protocols.cassandra.endpoint import CassandraServer
-from tenfold.node.protocols.cassandra.system_tables import SystemRows
+from tests.extensions.cassandra.protocols.cql_world import KEYSPACE, Node
 from tests.languages.programs import go, java, run
-from tests.node.protocols.cassandra.cql_world import KEYSPACE, Node
 
 HOSTS = ("127.0.0.1", "127.0.0.2")
 PROGRAMS = {

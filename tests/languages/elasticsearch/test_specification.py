@@ -5,8 +5,8 @@ Elastic's request converter contains the specification as JSON.
 
 import json
 
+from tests.extensions.elasticsearch.protocols.option_places import PLACES, prepared_world, send
 from tests.languages.programs import built
-from tests.node.protocols.elasticsearch.option_places import PLACES, prepared_world, send
 
 LEFT_OUT = {
     ("cat.nodes URL", "h"): "it names columns about the JVM and the host",

@@ -4,8 +4,8 @@ import socket
 import time
 from datetime import timedelta
 
-from tenfold.chaos.selftest.services.stream.kafka.protocol import decode_response, encode_request, error_codes
-from tenfold.node.protocols.kafka.messages import ApiKey
+from tenfold.extensions.kafka.checks.kafka.protocol import decode_response, encode_request, error_codes
+from tenfold.extensions.kafka.protocols.kafka.messages import ApiKey
 
 TIMEOUT = timedelta(seconds=30)
 VERSIONS = {

@@ -5,7 +5,7 @@ import subprocess
 from contextlib import ExitStack, contextmanager, suppress
 from typing import NamedTuple
 
-from tenfold.node.protocols.kafka.messages import ApiKey
+from tenfold.extensions.kafka.protocols.kafka.messages import ApiKey
 from tests.languages.kafka.connection import Connection, wait_for
 from tests.languages.programs import java
 

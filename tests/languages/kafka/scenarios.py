@@ -6,10 +6,10 @@ from datetime import timedelta
 from kio.schema.errors import ErrorCode
 
 from tenfold.cluster.formats.record_batches import CONTROL
-from tenfold.node.protocols.kafka.messages import ApiKey
+from tenfold.extensions.kafka.protocols.kafka.messages import ApiKey
+from tests.extensions.kafka.protocols.kafka_world import with_header
 from tests.languages.kafka.connection import TIMEOUT, first_error, wait_for
 from tests.languages.kafka.session import EARLIEST, LATEST, MAX_TIMESTAMP, batch, member_of, outsider
-from tests.node.protocols.kafka.kafka_world import with_header
 
 SCENARIOS = []
 APPEND, SUBTRACT, DELETE = 2, 3, 1

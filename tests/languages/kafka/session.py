@@ -10,7 +10,7 @@ from enum import Enum
 from kio.schema.errors import ErrorCode
 
 from tenfold.cluster.formats.record_batches import CONTROL, pack, read_header, split, unpack
-from tenfold.node.protocols.kafka.messages import ApiKey
+from tenfold.extensions.kafka.protocols.kafka.messages import ApiKey
 from tests.languages.kafka.connection import TIMEOUT, Connection, first_error, wait_for
 
 LATEST, EARLIEST, MAX_TIMESTAMP = -1, -2, -3

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from tenfold.cluster.local.local_cluster import LocalCluster
-from tenfold.node.protocols.kafka.messages import ApiKey
+from tenfold.extensions.kafka.protocols.kafka.messages import ApiKey
 from tests.languages.kafka.connection import Connection
 from tests.languages.kafka.generated import Generator
 from tests.languages.kafka.known_differences import KNOWN_DIFFERENCES

@@ -12,9 +12,9 @@ from kio.schema.errors import ErrorCode
 
 from tenfold.cluster.faults.behaviours import faults_file
 from tenfold.cluster.local.local_cluster import LocalCluster
-from tenfold.node.protocols.kafka.endpoint import build_apis
-from tenfold.node.protocols.kafka.faults import OPERATION_NAMES, WITHOUT_RETRIABLE_ERROR
-from tenfold.node.protocols.kafka.messages import ApiKey
+from tenfold.extensions.kafka.protocols.kafka.endpoint import build_apis
+from tenfold.extensions.kafka.protocols.kafka.faults import OPERATION_NAMES, WITHOUT_RETRIABLE_ERROR
+from tenfold.extensions.kafka.protocols.kafka.messages import ApiKey
 from tests.compatibility.across_kill import run_across_kill
 from tests.languages.kafka.connection import TIMEOUT, Connection, first_error, wait_for
 from tests.languages.kafka.java_options import WARNINGS_ONLY

@@ -7,9 +7,9 @@ import shutil
 import pytest
 from pymongo import MongoClient
 
-from tenfold.node.engines.mongodb.language import work_limit
-from tests.node.protocols.mongodb.mongo_world import MongoWorld
-from tests.node.protocols.mongodb.mongod import CLIENT_OPTIONS, running_mongod
+from tenfold.extensions.mongodb.engine.language import work_limit
+from tests.extensions.mongodb.protocols.mongo_world import MongoWorld
+from tests.extensions.mongodb.protocols.mongod import CLIENT_OPTIONS, running_mongod
 
 DATABASE_NUMBERS = itertools.count()
 

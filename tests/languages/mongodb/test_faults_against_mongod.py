@@ -14,7 +14,7 @@ from pymongo import MongoClient
 from tenfold import SyncLocalCluster
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.faults.targets import behaviours_of
-from tests.node.protocols.mongodb.written import aggregate, delete, find, insert, update
+from tests.extensions.mongodb.protocols.written import aggregate, delete, find, insert, update
 
 pytestmark = pytest.mark.real_server
 

@@ -8,8 +8,8 @@ from contextlib import ExitStack
 import pytest
 from bson import Int64
 
-from tests.node.protocols.mongodb.compared_fields import COMPARED_FIELDS
-from tests.node.protocols.mongodb.written import aggregate, delete, find, index, insert, update
+from tests.extensions.mongodb.protocols.compared_fields import COMPARED_FIELDS
+from tests.extensions.mongodb.protocols.written import aggregate, delete, find, index, insert, update
 
 pytestmark = pytest.mark.real_server
 

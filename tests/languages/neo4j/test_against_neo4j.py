@@ -8,11 +8,11 @@ import re
 
 import pytest
 
+from tests.extensions.graph.engine.cypher_cases import ANSWERS, CHAIN, ERRORS, PARAMETERS
+from tests.extensions.graph.protocols.bolt_world import BoltWorld
 from tests.languages.neo4j import generated, known_differences, written
 from tests.languages.neo4j.neo4j_server import running_neo4j
 from tests.languages.neo4j.outcomes import REFUSALS, describe, run, run_script
-from tests.node.engines.graph.cypher_cases import ANSWERS, CHAIN, ERRORS, PARAMETERS
-from tests.node.protocols.bolt.bolt_world import BoltWorld
 
 pytestmark = pytest.mark.real_server
 

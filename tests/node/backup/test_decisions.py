@@ -9,13 +9,13 @@ from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.local.shard_survey import ShardSurvey, SurvivingReplica
 from tenfold.cluster.raft.configuration import Configuration
 from tenfold.cluster.topology import parse_topology
+from tenfold.extensions.postgres.engine.election import majority
 from tenfold.node.backup import postgres
 from tenfold.node.backup.file_format import Manifest
 from tenfold.node.backup.freeze import find_current_leader
 from tenfold.node.backup.restore import NewSize, plan_cluster
 from tenfold.node.backup.seed import INDEX_EPOCH_S, restored_index
 from tenfold.node.engines.cache.memory.memcached import cas_tokens
-from tenfold.node.engines.postgres.election import majority
 from tenfold.proto.gen.backup_pb2 import FreezeReply, FrozenReplica
 from tests.cluster.ring.map_helpers import leader_counts, loads
 

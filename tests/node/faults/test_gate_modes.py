@@ -5,8 +5,8 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from tenfold.chaos.programs.gating.node_gate import NodeGate
 from tenfold.cluster.errors import InvalidArgument
+from tenfold.extensions.explorer.gating.node_gate import NodeGate
 from tenfold.node.faults.details import Details, Outcome
 from tenfold.node.faults.hook import RequestHook
 from tenfold.node.faults.ticket import Origin, Ticket

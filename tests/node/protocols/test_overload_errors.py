@@ -1,8 +1,8 @@
 """A shard that sheds load reaches each protocol's clients as that protocol's own throttling error."""
 
 from tenfold.cluster.errors import Code, TenfoldError
-from tenfold.node.protocols.dynamodb.errors import to_dynamodb_error
-from tenfold.node.protocols.sqs.errors import to_sqs_error
+from tenfold.extensions.dynamodb.protocols.dynamodb.errors import to_dynamodb_error
+from tenfold.extensions.sqs.protocols.sqs.errors import to_sqs_error
 
 
 def test_aws_clients_get_the_errors_that_their_sdks_retry_with_backoff():

@@ -9,9 +9,9 @@ from dataclasses import replace
 
 import pytest
 
-from tenfold.client import items
 from tenfold.client.queue import op, send_op
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.extensions.items import client as items
 from tenfold.node.engines.database import leader as database_leader
 from tenfold.node.replication.replica import Replica
 from tenfold.proto.gen.queue_pb2 import QueueOp

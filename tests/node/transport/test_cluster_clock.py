@@ -8,9 +8,9 @@ import pytest
 
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.limits import DEFAULT
+from tenfold.extensions.mongodb.engine.replacing import Draft
+from tenfold.extensions.mongodb.engine.router import Router
 from tenfold.node.engines.blob.object_lock import DAY_MS
-from tenfold.node.engines.mongodb.replacing import Draft
-from tenfold.node.engines.mongodb.router import Router
 from tenfold.node.transport.cluster_clock import WITNESS_S, ClusterClock
 from tenfold.proto.gen.blob_pb2 import BlobOp, BlobQuery
 from tenfold.proto.gen.mongodb_pb2 import MongoOp

@@ -9,8 +9,8 @@ import pytest
 
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.security.certificates import PEER_NAME, create_authority
-from tenfold.node.engines.postgres import tunnels
-from tenfold.node.engines.postgres.sockets import peer_of
+from tenfold.extensions.postgres.engine import tunnels
+from tenfold.extensions.postgres.engine.sockets import peer_of
 from tenfold.node.security.certificate import NodeCertificate
 from tenfold.node.transport import peer_streams
 from tenfold.node.transport.liveness import Liveness

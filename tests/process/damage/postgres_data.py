@@ -1,6 +1,6 @@
 """The data of the tests that damage Postgres: every kind of file, the SQL that creates them, and the SQL that reads."""
 
-from tenfold.node.engines.postgres.superuser import query
+from tenfold.extensions.postgres.engine.superuser import query
 from tests.process.damage.damages import files_by_kind
 
 SCHEMA = """

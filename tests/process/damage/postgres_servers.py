@@ -4,8 +4,8 @@ import contextlib
 from pathlib import Path
 from unittest.mock import AsyncMock
 
-from tenfold.node.engines.postgres.relay import Relay
-from tenfold.node.engines.postgres.server import Server
+from tenfold.extensions.postgres.engine.relay import Relay
+from tenfold.extensions.postgres.engine.server import Server
 
 
 def enter_node(directory):

@@ -15,11 +15,11 @@ from tenfold.client.cli.cluster.status_view import node_document
 from tenfold.client.client import Client
 from tenfold.cluster.local.launcher import poll_until
 from tenfold.cluster.local.local_cluster import LocalCluster
-from tenfold.node.engines.postgres.commit_marks import COMMIT_MARKS, STATUS_FILES
-from tenfold.node.engines.postgres.errors import ServerError
-from tenfold.node.engines.postgres.lease import STATE_KEY
-from tenfold.node.engines.postgres.sockets import SERVER_SOCKET
-from tenfold.node.engines.postgres.sync_marks import read_term_mark
+from tenfold.extensions.postgres.engine.commit_marks import COMMIT_MARKS, STATUS_FILES
+from tenfold.extensions.postgres.engine.errors import ServerError
+from tenfold.extensions.postgres.engine.lease import STATE_KEY
+from tenfold.extensions.postgres.engine.sockets import SERVER_SOCKET
+from tenfold.extensions.postgres.engine.sync_marks import read_term_mark
 from tests.process.damage.damages import SITUATIONS, damage_file
 from tests.process.damage.postgres_data import INSERTS, LAST_WRITES, READ, SCHEMA, choose_target, read_patterns, run_sql
 

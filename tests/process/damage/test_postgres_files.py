@@ -15,9 +15,9 @@ from types import SimpleNamespace
 import pytest
 
 from tenfold.cluster.local.launcher import poll_until
-from tenfold.node.engines.postgres import timing
-from tenfold.node.engines.postgres.errors import ServerError
-from tenfold.node.engines.postgres.superuser import query
+from tenfold.extensions.postgres.engine import timing
+from tenfold.extensions.postgres.engine.errors import ServerError
+from tenfold.extensions.postgres.engine.superuser import query
 from tests.process.damage.damages import DAMAGES, damage_file, files_by_kind
 from tests.process.damage.postgres_data import (
     KINDS,

@@ -20,7 +20,7 @@ from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.local.health import changing_shards
 from tenfold.cluster.local.launcher import poll_until
 from tenfold.cluster.local.local_cluster import LocalCluster
-from tenfold.node.engines.postgres.programs import DATA, FOLDER
+from tenfold.extensions.postgres.engine.programs import DATA, FOLDER
 from tenfold.node.storage import failpoints
 from tenfold.node.storage.disk import sync_file_system
 from tenfold.node.storage.sync_mark import LOG_MARK_PATH

@@ -16,7 +16,7 @@ from google.cloud import storage
 from kazoo.client import KazooClient
 from kazoo.security import make_digest_acl
 
-from tests.node.protocols.zookeeper.frames import FrameClient, create
+from tests.extensions.zookeeper.protocols.frames import FrameClient, create
 from tests.process.release_0_2_0.write_directory import BINARY, LARGE, LIMIT_S, NINE_YEARS_S
 from tests.process.release_0_3_0 import write_directory as base
 

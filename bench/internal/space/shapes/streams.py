@@ -45,8 +45,8 @@ async def _create_topic(trial: Trial, *, partitions: int = 1, compacted: bool = 
 async def _call(broker: Broker, api: str, version: int, **fields: object) -> Any:
     """Send one Kafka request, and return kio's response. Raises WrongDataError if it has an error."""
     # Importing kio's schemas would slow every command of `tenfold bench`.
-    from tenfold.chaos.selftest.services.stream.kafka.protocol import decode_response, encode_request, error_codes
-    from tenfold.node.protocols.kafka.messages import ApiKey
+    from tenfold.extensions.kafka.checks.kafka.protocol import decode_response, encode_request, error_codes
+    from tenfold.extensions.kafka.protocols.kafka.messages import ApiKey
 
     reader, writer = await asyncio.open_connection(broker.host, broker.port)
     with closing(writer):

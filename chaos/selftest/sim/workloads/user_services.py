@@ -30,11 +30,11 @@ from tenfold.cluster.formats.chunks import fragment_count
 from tenfold.cluster.formats.key_ring import KEY_BYTES
 from tenfold.cluster.local import master_keys
 from tenfold.cluster.ports import Clock, Spawn
+from tenfold.extensions.items.engine.background import ItemTasks
 from tenfold.node.app import Node
 from tenfold.node.engines.background import BackgroundTasks
 from tenfold.node.engines.cache import engine as cache_engine
 from tenfold.node.engines.host import EngineHost
-from tenfold.node.engines.items.background import ItemTasks
 from tenfold.node.engines.queue.background import QueueTasks
 from tenfold.node.engines.two_phase_commit import recovery
 

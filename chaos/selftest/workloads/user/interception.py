@@ -23,7 +23,7 @@ from tenfold.chaos.selftest.workloads.user.accesses import SCHEMAS, SERVICES
 from tenfold.chaos.selftest.workloads.user.calls import Call, CallLog
 from tenfold.chaos.selftest.workloads.user.values import FIRST_ELEMENTS, LAST_ELEMENTS, show_elements, show_value
 from tenfold.client.client import Client
-from tenfold.client.items.table import Table
+from tenfold.extensions.items.client.table import Table
 
 ORIGIN = "_intercepted_origin"
 """The attribute in which a handle keeps its log and its origin."""

@@ -19,7 +19,7 @@ from tenfold.bench.studies.load.options import WorkloadOptions, parse_load
 from tenfold.bench.studies.load.results import Results
 from tenfold.bench.studies.load.runner import Search, measure_in_turns
 from tenfold.bench.studies.load.utilization import LoopTime, ShardLoad
-from tenfold.chaos.programs.runtime.cpu_meter import CpuMeter
+from tenfold.chaos.base.cpu_meter import CpuMeter
 from tenfold.cluster.errors import InvalidArgument
 from tenfold.cluster.ring.ring import shard_of
 from tests.bench.studies.load.model import QUIET, step

@@ -6,14 +6,14 @@ from dataclasses import replace
 from html.parser import HTMLParser
 
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
-from tenfold.chaos.programs.chaos_test.cluster_outage import Silence
-from tenfold.chaos.programs.chaos_test.page import write_user_test_report
-from tenfold.chaos.programs.chaos_test.page_data import InjectedFault, RequestHit, UserTest
-from tenfold.chaos.programs.runtime.process_run import ProcessRun
 from tenfold.chaos.selftest.checkers.register import check_registers
 from tenfold.chaos.selftest.history import NEMESIS, Event, History, make_header
 from tenfold.chaos.selftest.report.experiment_page import write_experiment_report
 from tenfold.cluster.telemetry.samples import NodeSample, NodeState, Sample, ShardSample, Traffic
+from tenfold.extensions.explorer.chaos_test.cluster_outage import Silence
+from tenfold.extensions.explorer.chaos_test.page import write_user_test_report
+from tenfold.extensions.explorer.chaos_test.page_data import InjectedFault, RequestHit, UserTest
+from tenfold.extensions.explorer.runtime.process_run import ProcessRun
 from tests.chaos.selftest.checkers.register_histories import parse_story
 
 HOSTILE = "</script></pre><!--<img/src=x/onerror=alert(1)>&amp;"

@@ -6,7 +6,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tenfold.chaos.base.report.clock import counting_from
-from tenfold.chaos.programs.chaos_test.page_data import InjectedFault
+from tenfold.extensions.explorer.chaos_test.page_data import InjectedFault
 from tests.browser import browser, page
 from tests.chaos.base.report.reports import (
     HOSTILE,

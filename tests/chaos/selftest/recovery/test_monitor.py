@@ -26,8 +26,8 @@ TRACEBACK = '  File "/tenfold/node/__main__.py", line 171, in main\n'
     [
         (json.dumps({"event": NODE_CRASHED, "error": "KeyError(1)"}), ["KeyError(1)"]),
         (stacks_of("node/__main__.py"), ["Segmentation fault"]),
-        (stacks_of("node/engines/graph/worker.py") + TRACEBACK, []),
-        (stacks_of("node/engines/graph/worker.py") + stacks_of("node/__main__.py"), ["Segmentation fault"]),
+        (stacks_of("extensions/graph/engine/worker.py") + TRACEBACK, []),
+        (stacks_of("extensions/graph/engine/worker.py") + stacks_of("node/__main__.py"), ["Segmentation fault"]),
     ],
     ids=["exception", "signal", "worker", "worker and node"],
 )

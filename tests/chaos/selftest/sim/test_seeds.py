@@ -338,7 +338,7 @@ def test_a_lock_holder_that_trusts_an_unconfirmed_lease_is_found():
     find_bug("holders-believe-unheard", 12.0, range(1, 35), because="its holder relied on it")
 
 
-@pytest.mark.parametrize("path", ["chaos/selftest/bugs/log.py", "chaos/selftest/services/stream/kafka/bugs.py"])
+@pytest.mark.parametrize("path", ["chaos/selftest/bugs/log.py", "extensions/kafka/checks/kafka/bugs.py"])
 def test_a_patch_that_no_longer_fits_does_not_count_as_a_finding(path):
     trace = f'n1: Traceback\n  File "tenfold/{path}", line 1, in patch\nAttributeError: renamed'
     with pytest.raises(AssertionError, match="does not fit the code"):

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from tenfold.client import items
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.extensions.items import client as items
 from tenfold.node.engines.database.deltas import DELTA_HEADER, PAGE_BYTES, ZERO_PAGE, DeltaMismatch, encode
 from tenfold.node.engines.database.machine import SqlMachine
 from tenfold.node.engines.database.pages import HEADER, PAGE_KEY, AppliedPages

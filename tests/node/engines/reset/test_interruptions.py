@@ -15,8 +15,8 @@ from tenfold.cluster.ring.ring import shard_of
 from tenfold.node.engines.reset.preparation import Preparation
 from tenfold.node.engines.reset.snapshots import Snapshots
 from tests.client.contract.world import ContractWorld
+from tests.extensions.kafka.protocols.kafka_world import ApiKey, Kafka, batch
 from tests.node.engines.reset.reset_world import Blocker, Gate, ResetWorld, stalled_pass
-from tests.node.protocols.kafka.kafka_world import ApiKey, Kafka, batch
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.long]
 

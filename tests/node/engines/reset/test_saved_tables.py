@@ -2,8 +2,8 @@
 
 import apsw
 
+from tenfold.extensions.graph.engine.store import Store as GraphStore
 from tenfold.node.engines.database.saved_tables import insert_rows, read_rows
-from tenfold.node.engines.graph.store import Store as GraphStore
 
 SCHEMA = """
     CREATE TABLE audit(line TEXT PRIMARY KEY) WITHOUT ROWID;

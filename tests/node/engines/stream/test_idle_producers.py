@@ -4,13 +4,13 @@ import pytest
 from kio.schema.errors import ErrorCode
 
 from tenfold.cluster.formats.record_batches import TRANSACTIONAL
+from tenfold.extensions.kafka.protocols.kafka.messages import ApiKey
 from tenfold.node.engines.stream import idle_producers, keys
 from tenfold.node.engines.stream.idle_producers import IDLE_MS_MAX, plan_step
-from tenfold.node.protocols.kafka.messages import ApiKey
 from tenfold.proto.gen.stream_pb2 import StreamOp
+from tests.extensions.kafka.protocols.kafka_world import SECOND, kafka_world
 from tests.node.cluster_world import first_replica
 from tests.node.engines.stream.machine_world import World, batch
-from tests.node.protocols.kafka.kafka_world import SECOND, kafka_world
 
 
 def run_pass(world, after_ms=0):

@@ -12,12 +12,12 @@ import pytest
 import uvloop
 
 from tenfold import InvalidArgument
-from tenfold.client.edge.certificates import as_pem, describe, server_context
-from tenfold.client.edge.spec import Certificate
 from tenfold.cluster.security.certificates import create_authority, issue_certificate
+from tenfold.extensions.edge.client.certificates import as_pem, describe, server_context
+from tenfold.extensions.edge.client.spec import Certificate
 from tenfold.node.protocols.endpoints.listeners import listen
 from tenfold.node.protocols.endpoints.tls import POSTGRES_GSS_REQUEST, POSTGRES_SSL_REQUEST, EndpointTls
-from tests.node.protocols.edge.harness import Harness
+from tests.extensions.edge.protocols.harness import Harness
 
 CLUSTER_CA = create_authority("cluster")
 PUBLIC_CA = create_authority("public")

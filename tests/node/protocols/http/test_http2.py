@@ -21,7 +21,7 @@ from tenfold.cluster.protocols import USER
 from tenfold.node.faults.ticket import Dropped
 from tenfold.node.protocols.http import http2, versions
 from tenfold.node.protocols.http.server import Response, serve
-from tests.node.protocols.aws.local_endpoint import SECRET, running_endpoint
+from tests.extensions.aws.protocols.local_endpoint import SECRET, running_endpoint
 
 BODY_BYTES_MAX = 3 * http2.WINDOW_BYTES
 

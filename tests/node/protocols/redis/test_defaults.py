@@ -6,7 +6,7 @@ import pytest
 from redis import ResponseError
 
 from tenfold.client.cache import CACHE_DATABASE
-from tests.node.protocols.memcached.memcached_world import MemcachedWorld
+from tests.extensions.memcached.protocols.memcached_world import MemcachedWorld
 
 DEFAULTS = """
     COPY k copy DB {db}; COPY k {{k}}copy DB {db} REPLACE; CLIENT NO-TOUCH OFF; CLIENT NO-EVICT OFF; CLIENT REPLY ON

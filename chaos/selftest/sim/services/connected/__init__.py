@@ -1,1 +1,0 @@
-"""The `connected` workload in the simulator."""

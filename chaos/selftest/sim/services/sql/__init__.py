@@ -1,1 +1,0 @@
-"""The simulated workload and the planted bugs of Postgres failover."""

@@ -1,1 +1,0 @@
-"""The planted bugs of streams."""

@@ -1,0 +1,1 @@
+"""The Cassandra protocol and CQL, on items."""

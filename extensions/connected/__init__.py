@@ -1,0 +1,1 @@
+"""The workload that checks the connections between services."""

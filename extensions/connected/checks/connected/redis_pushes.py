@@ -1,0 +1,179 @@
+"""The messages that Redis pushes to a client: invalidations of tracked keys, and keyspace notifications.
+
+Both are promised only while the client stays connected. Patience is counted in the replies to its PINGs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections.abc import Sequence
+
+from hiredis import ReplyError
+
+from tenfold.chaos.selftest.scenarios.journey import Journey
+from tenfold.chaos.selftest.scenarios.scenario import Violated, is_outage
+from tenfold.chaos.selftest.scenarios.steps import POLL_S, POLLS_MAX
+from tenfold.chaos.selftest.workloads.generic.redis_pool import redis_pool
+from tenfold.client.cache.connection import READ_BYTES, REPLY_TIMEOUT_S, Connection, RedisCommand, RedisReply, pack
+from tenfold.cluster.errors import TenfoldError
+from tenfold.extensions.connected.checks.connected.leadership import confirmed_term, has_kept_leader
+from tenfold.extensions.connected.checks.connected.pair import Change, Pair
+
+DATABASE = 1
+"""By default it is write-through."""
+DISCONNECTED_S = 2.0
+"""While any client tracks keys, the other pairs' databases lose their fast path."""
+
+
+class _Subscriber(Pair):
+    """A subclass implements `subscription`, `on_push` and `write_and_wait`, which may raise OSError."""
+
+    def __init__(self, journey: Journey) -> None:
+        super().__init__(journey)
+        self.shard = self.rng.randint(1, journey.stage.shards)
+        self.tag = journey.name_in(self.shard, "")
+        self.numbers = itertools.count()
+        self._connection: Connection | None = None
+
+    def subscription(self) -> RedisCommand:
+        raise NotImplementedError
+
+    def on_push(self, push: list[RedisReply]) -> None:
+        raise NotImplementedError
+
+    async def write_and_wait(self) -> None:
+        raise NotImplementedError
+
+    async def connect(self) -> None:
+        if self._connection is None:
+            async with asyncio.timeout(REPLY_TIMEOUT_S):
+                self._connection = await redis_pool(self.client).connect(DATABASE)
+            await self.exchange((b"HELLO", 3), self.subscription())
+
+    async def write(self) -> None:
+        try:
+            await self.connect()
+            await self.write_and_wait()
+        except (OSError, TenfoldError) as error:
+            if isinstance(error, TenfoldError) and not is_outage(error):
+                raise
+            await self.close()
+
+    async def exchange(self, *commands: RedisCommand) -> None:
+        """Send commands and a PING, and handle the pushes until its reply. Raises OSError, also for an error reply."""
+        connection = self._connection
+        assert connection is not None
+        connection.writer.write(b"".join(map(pack, [*commands, (b"PING",)])))
+        async with asyncio.timeout(REPLY_TIMEOUT_S):
+            while (reply := connection.parser.gets()) != b"PONG":
+                if isinstance(reply, ReplyError):
+                    raise ConnectionError(str(reply))
+                if isinstance(reply, list):
+                    self.on_push(reply)
+                elif reply is False:  # It is incomplete.
+                    if not (data := await connection.reader.read(READ_BYTES)):
+                        raise ConnectionError("the node closed the connection")
+                    connection.parser.feed(data)
+
+    def changes(self) -> Sequence[Change]:
+        return [self.disconnect, self.write]
+
+    async def disconnect(self) -> None:
+        await self.close()
+        await self.journey.pause(DISCONNECTED_S)
+
+    async def find_difference(self) -> Violated | None:
+        """Each write has waited for its push."""
+        return None
+
+    async def close(self) -> None:
+        if self._connection is not None:
+            self._connection.writer.close()
+            self._connection = None
+
+
+class KeysToTrackingClient(_Subscriber):
+    """A client that has read a key is told when a command or a key-value client writes it."""
+
+    def __init__(self, journey: Journey) -> None:
+        super().__init__(journey)
+        self._cached: set[bytes] = set()
+        self._store = ""
+
+    async def create(self) -> None:
+        self._store = (await self.client.cache.settings())[DATABASE].store
+
+    def subscription(self) -> RedisCommand:
+        return b"CLIENT", b"TRACKING", b"ON"
+
+    def on_push(self, push: list[RedisReply]) -> None:
+        _kind, keys = push
+        self._cached -= self._cached if keys is None else set(keys)
+
+    async def write_and_wait(self) -> None:
+        key, value = f"{self.tag}tracked", f"v{next(self.numbers)}"
+        self._cached.add(key.encode())
+        await self.exchange((b"GET", key.encode()))
+        if self._store and self.rng.random() < 1 / 2:
+            await self.record("store-put", f"{key}: {value}", self.client.kv.put(self._store + key, value))
+        else:
+            await self.record("cache-put", f"{key}: {value}", self.client.cache.put(key, value, db=DATABASE))
+        for _ in range(POLLS_MAX):
+            await self.exchange()
+            if not self._cached:
+                return
+            await asyncio.sleep(POLL_S)
+        raise self.violated(
+            f"a client that tracks {key} got no invalidation for {value}, but {POLLS_MAX} other replies"
+        )
+
+
+class KeysToKeyspaceSubscriber(_Subscriber):
+    """A connection gets each event at most once. It misses one only if the leader fails, or if it is disconnected.
+
+    An event can be on its way to a slow node while the subscriber moves there, and then reaches both connections.
+    """
+
+    def __init__(self, journey: Journey) -> None:
+        super().__init__(journey)
+        self._channel = f"__keyspace@{DATABASE}__:".encode()
+        self._written: set[bytes] = set()
+        self._reported: set[bytes] = set()  # on the present connection
+
+    async def create(self) -> None:
+        await self.client.cache.run("CONFIG", "SET", "notify-keyspace-events", "K$")
+        while True:  # The shard's leader learns of the setting a little later.
+            self._written.add(key := f"{self.tag}{next(self.numbers)}".encode())
+            await self.connect()
+            await self.client.cache.put(key, "v", db=DATABASE)
+            await asyncio.sleep(POLL_S)
+            await self.exchange()
+            if key in self._reported:
+                return
+
+    def subscription(self) -> RedisCommand:
+        return b"PSUBSCRIBE", self._channel + self.tag.encode() + b"*"
+
+    def on_push(self, push: list[RedisReply]) -> None:
+        if push[0] == b"pmessage":
+            key = push[2].removeprefix(self._channel)
+            if key not in self._written or key in self._reported:
+                raise self.violated(f"a subscriber got more keyspace notifications for {key!r} than it had writes")
+            self._reported.add(key)
+
+    async def close(self) -> None:
+        await super().close()
+        self._reported.clear()
+
+    async def write_and_wait(self) -> None:
+        key = f"{self.tag}{next(self.numbers)}"
+        term = await confirmed_term(self.client, self.shard)
+        self._written.add(key.encode())
+        await self.record("cache-put", key, self.client.cache.put(key, "v", db=DATABASE))
+        for _ in range(POLLS_MAX):
+            await self.exchange()
+            if key.encode() in self._reported or not await has_kept_leader(self.client, self.shard, term):
+                return
+            await asyncio.sleep(POLL_S)
+        raise self.violated(f"a connected subscriber got no keyspace notification for {key}, without a failover")

@@ -1,0 +1,1 @@
+"""`tenfold demo`: an experiment, and a ticket shop under faults."""

@@ -1,0 +1,1 @@
+"""The Elasticsearch protocol, on search."""

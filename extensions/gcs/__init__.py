@@ -1,0 +1,1 @@
+"""The Cloud Storage protocol, on blobs."""

@@ -1,0 +1,1 @@
+"""A graph database with Cypher, and Neo4j's Bolt protocol."""

@@ -1,0 +1,1 @@
+"""Tables of items with indexes and transactions."""

@@ -1,0 +1,1 @@
+"""The Kinesis protocol, on streams."""

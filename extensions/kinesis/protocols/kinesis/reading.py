@@ -1,0 +1,211 @@
+"""Finds the position of a new Kinesis shard iterator, and reads the records from there on.
+
+A Kinesis shard is a partition of a topic, which stores Kafka record batches. A "page" is the batches that one query of
+the partition returns. Its answer also has the partition's bounds: `start` is the first readable offset, `end` is the
+offset of the next record, and `stable` is Kafka's last stable offset, below which every transaction has ended.
+
+Reads are linearizable, and see only committed records, like a Kafka consumer with `isolation.level=read_committed`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+
+from tenfold.client.stream import Stream as StreamClient
+from tenfold.client.stream.reader import READ_BYTES
+from tenfold.client.stream.topics import BEYOND_END
+from tenfold.cluster.formats.record_batches import UNCOMPRESSED, Record, read_header, split, unpack
+from tenfold.extensions.aws.protocols.aws.operations import Json
+from tenfold.extensions.aws.protocols.aws.shapes import TIMESTAMP_S_MAX
+from tenfold.extensions.kinesis.protocols.kinesis.errors import KinesisError, invalid_argument
+from tenfold.extensions.kinesis.protocols.kinesis.shard_lists import describe_children
+from tenfold.extensions.kinesis.protocols.kinesis.streams import (
+    Stream,
+    finish_resharding,
+    format_shard_id,
+    to_milliseconds,
+)
+from tenfold.extensions.kinesis.protocols.kinesis.tokens import ShardIterator
+from tenfold.proto.gen.stream_pb2 import StreamAnswer, StreamQuery
+
+RESPONSE_BYTES = 4 * 1024 * 1024
+"""A response with this many bytes of keys and data is full."""
+READS_MAX = 8
+"""Limits the reads for one response. More may be needed to get past aborted transactions."""
+READ_BYTES_PER_RECORD = 4096
+"""A request for few records reads less than a whole page at a time."""
+INLINE_DECODE_BYTES_MAX = 32 * 1024
+"""A larger or compressed page is decoded in a thread, so that the node's other work continues."""
+
+
+async def create_iterator(client: StreamClient, stream: Stream, request: Json, now_ms: int) -> ShardIterator:
+    """Return the iterator that a GetShardIterator request asks for. Raises KinesisError.
+
+    `now_ms` is recorded as its time of issue, from which it expires.
+    """
+    partition = stream.partition_of(request["ShardId"])
+    iterator_type = request["ShardIteratorType"]
+    _check_iterator_parameter(request, "Timestamp", iterator_type == "AT_TIMESTAMP")
+    _check_iterator_parameter(request, "StartingSequenceNumber", iterator_type.endswith("_SEQUENCE_NUMBER"))
+    skip_before_ms = to_milliseconds(request.get("Timestamp", 0))
+    query = StreamQuery(topic=stream.name, partition=partition, offset=BEYOND_END)  # Returns only the bounds.
+    if iterator_type == "AT_TIMESTAMP":
+        query.kind = StreamQuery.TIME
+        query.offset = skip_before_ms  # A TIME query takes the time in this field.
+    answer = await client.query_partition(query)
+    match iterator_type:
+        case "TRIM_HORIZON":
+            offset = answer.start
+        case "LATEST":
+            offset = answer.stable  # The records of an open transaction are still to come.
+        case "AT_TIMESTAMP":  # This finds the batch. The reader skips its records before `skip_before_ms`.
+            offset = read_header(answer.data).base_offset if answer.data else answer.end
+        case _:  # AT_SEQUENCE_NUMBER or AFTER_SEQUENCE_NUMBER.
+            offset = _offset_at_sequence_number(stream, partition, request, answer.end)
+    return ShardIterator(stream.name, stream.settings.incarnation, partition, offset, now_ms, skip_before_ms)
+
+
+def _check_iterator_parameter(request: Json, parameter: str, is_needed: bool) -> None:
+    """Raise KinesisError if the iterator type needs a missing parameter, or would ignore one that is present.
+
+    `is_needed` says whether the request's iterator type takes `parameter`.
+    """
+    if is_needed != (parameter in request):
+        problem = "requires" if is_needed else "does not take"
+        raise invalid_argument(f"The ShardIteratorType {request['ShardIteratorType']} {problem} {parameter}.")
+
+
+def _offset_at_sequence_number(stream: Stream, partition: int, request: Json, end_offset: int) -> int:
+    """Return the offset of StartingSequenceNumber, or the next offset for the type AFTER_SEQUENCE_NUMBER.
+
+    `end_offset` is the offset that the partition's next record will get. Raises KinesisError unless the shard has
+    issued the number.
+    """
+    sequence_number = request["StartingSequenceNumber"]
+    offset = stream.offset_of(partition, sequence_number)
+    if offset is None or offset >= end_offset:
+        raise invalid_argument(
+            f"StartingSequenceNumber {sequence_number} used in GetShardIterator on shard {request['ShardId']} in "
+            f"stream {stream.name} is invalid because it did not come from this shard."
+        )
+    if request["ShardIteratorType"] == "AFTER_SEQUENCE_NUMBER":
+        return offset + 1
+    return max(offset, 0)  # The shard's own StartingSequenceNumber precedes its first record.
+
+
+class ShardReader:
+    """Collects the records of one GetRecords response: at most `limit`, from the position of `iterator` on."""
+
+    def __init__(self, stream: Stream, iterator: ShardIterator, limit: int) -> None:
+        self._stream = stream
+        self._partition = iterator.partition
+        self._limit = limit
+        self._offset = iterator.offset
+        self._skip_before_ms = iterator.skip_before_ms
+        self._records: list[Json] = []
+        self._record_bytes = 0
+        self._last_time_ms: int | None = None
+        self._is_at_damaged_batch = False
+
+    @property
+    def _is_full(self) -> bool:
+        """Whether the response takes no more records: it has reached a limit, or the next batch is damaged."""
+        return len(self._records) >= self._limit or self._record_bytes >= RESPONSE_BYTES or self._is_at_damaged_batch
+
+    async def read(self, client: StreamClient, now_ms: int) -> Json:
+        """Return the response. An iterator whose records have expired continues at the oldest remaining one.
+
+        It reads at most `READS_MAX` pages, and stops earlier when the response is full or no committed record is
+        left. `now_ms` is the time of issue of the next iterator, and the reference for MillisBehindLatest.
+        """
+        query = StreamQuery(topic=self._stream.name, partition=self._partition, committed=True)
+        query.bytes_max = min(READ_BYTES, max(self._limit, 1) * READ_BYTES_PER_RECORD)
+        for _ in range(READS_MAX):
+            query.offset = self._offset
+            answer = await client.query_partition(query)
+            if _is_quick_to_decode(answer.data):
+                self.add_page(answer)
+            else:
+                await asyncio.to_thread(self.add_page, answer)
+            if self._is_full or self._offset >= answer.stable:
+                break
+            query.bytes_max = READ_BYTES
+        if self._offset >= answer.end and self._partition in self._stream.children:
+            if answer.closed:  # No record can follow, so there is no next iterator.
+                children = describe_children(self._stream, self._partition)
+                return {"Records": self._records, "MillisBehindLatest": 0, "ChildShards": children}
+            await finish_resharding(client, self._stream)
+        return self._response(now_ms, is_caught_up=self._offset >= answer.stable)
+
+    def _response(self, now_ms: int, *, is_caught_up: bool) -> Json:
+        """Return the collected records with the next iterator. `is_caught_up` means no committed record is left."""
+        incarnation = self._stream.settings.incarnation
+        position = ShardIterator(
+            self._stream.name, incarnation, self._partition, self._offset, now_ms, self._skip_before_ms
+        )
+        age_ms = 0 if self._last_time_ms is None else now_ms - self._last_time_ms
+        return {
+            "Records": self._records,
+            "NextShardIterator": position.encode(),
+            # Programs take 0 to mean that they have read everything.
+            "MillisBehindLatest": 0 if is_caught_up else max(age_ms, 1),
+        }
+
+    def add_page(self, answer: StreamAnswer) -> None:
+        """Take records from the result of a read until the response is full, and advance the offset past them."""
+        for batch in split(answer.data):
+            for record in self._unpack(batch):
+                if self._is_full:
+                    return
+                if record.offset >= self._offset:
+                    self._add_record(record)
+            if self._is_at_damaged_batch:
+                return
+        # `next` also skips the batches that the page omits, and `start` skips the records that have expired.
+        self._offset = max(self._offset, answer.next, answer.start)
+
+    def _unpack(self, batch: bytes) -> list[Record]:
+        """Return the records of a batch. Nodes store a Kafka client's batch without decoding it, so it may be damaged.
+
+        A damaged batch raises KinesisError if the response has no records yet. Otherwise it ends the response and gives
+        no records, and the next request gets the error.
+        """
+        try:
+            return unpack(batch)
+        except ValueError as error:
+            if not self._records:
+                raise self._damaged_batch_error(batch, error) from None
+            self._is_at_damaged_batch = True
+            return []
+
+    def _damaged_batch_error(self, batch: bytes, error: ValueError) -> KinesisError:
+        """Return the error for a batch that cannot be decoded. It names the sequence number after which to continue."""
+        last = self._stream.sequence_number(self._partition, read_header(batch).last_offset)
+        return invalid_argument(f"A producer has stored invalid records: {error}. Continue after the number {last}.")
+
+    def _add_record(self, record: Record) -> None:
+        """Advance past a record, and add it to the response unless it precedes the time of AT_TIMESTAMP."""
+        self._offset = record.offset + 1
+        time_ms = min(max(record.time_ms, 0), TIMESTAMP_S_MAX * 1000)  # SDKs cannot parse any other time.
+        if time_ms < self._skip_before_ms:
+            return
+        self._skip_before_ms = 0  # Every later record is returned, even one with an earlier timestamp.
+        self._last_time_ms = time_ms
+        key = record.key or format_shard_id(self._partition).encode()  # Kinesis has no records without a key.
+        data = record.value or b""
+        self._record_bytes += len(key) + len(data)
+        self._records.append(
+            {
+                "SequenceNumber": self._stream.sequence_number(self._partition, record.offset),
+                "ApproximateArrivalTimestamp": time_ms / 1000,
+                "Data": base64.b64encode(data).decode(),
+                "PartitionKey": key.decode(errors="backslashreplace"),
+            }
+        )
+
+
+def _is_quick_to_decode(page: bytes) -> bool:
+    """Return whether a page of record batches is small and uncompressed, so that it needs no thread."""
+    is_small = len(page) <= INLINE_DECODE_BYTES_MAX
+    return is_small and all(read_header(batch).codec == UNCOMPRESSED for batch in split(page))

@@ -1,0 +1,1 @@
+"""The Memcached protocol, on the cache."""

@@ -1,0 +1,1 @@
+"""Full-text search, with indexes that can follow other services."""

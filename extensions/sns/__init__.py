@@ -1,0 +1,1 @@
+"""SNS topics, which publish to queues."""

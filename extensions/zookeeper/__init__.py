@@ -1,0 +1,1 @@
+"""Znodes and sessions, and the ZooKeeper protocol."""

@@ -1,5 +1,0 @@
-"""The Elasticsearch and OpenSearch REST API.
-
-`endpoint` receives requests and `dispatch` routes them to a handler. `coordinator` sends a search to the shards and
-merges their results. The indexes themselves are in node/engines/search. See docs/internals/search.md.
-"""
