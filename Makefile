@@ -83,7 +83,7 @@ test-readme: $(READY) ## install the wheel outside the checkout, without extras,
 	@$(PYTEST) --stage readme tests/readme --capture no
 
 test-experiments: $(READY) ## run the experiments on durability, lock expiry, several hosts and the upgrade from the last release
-	@$(PYTEST) --stage experiments tests/process
+	@$(PYTEST) --stage experiments tests/process $(wildcard tests/extensions/*/process)
 
 test-long: $(READY) ## run the long tests: sweeps of seeds, and real clusters under load and faults
 	@$(PYTEST) --stage long -n 5

@@ -26,7 +26,7 @@ from pathlib import Path
 REQUIREMENTS = Path("requirements.txt")
 DEMO_PACKAGES = ("pip", "hatchling", "editables", "boto3", "elasticsearch", "redis")
 """What the demo needs besides Tenfold's dependencies: the build backend, and the ticket shop's clients."""
-SOURCE_FOLDERS = ("proto", "cluster", "node", "client", "chaos")
+SOURCE_FOLDERS = ("proto", "cluster", "node", "client", "chaos", "extensions")
 EDITABLE = ("--no-deps", "--no-build-isolation", "--editable", ".")
 
 PIP_SECTIONS = ("global", "install", ":env:")

@@ -13,7 +13,7 @@ PACKAGE = "tenfold.client."
 
 
 class Successor(NamedTuple):
-    """What an old name stands for, as `module:name` below PACKAGE, and the new name of each old keyword."""
+    """What an old name stands for, as `module:name` below a package, and the new name of each old keyword."""
 
     path: str
     keywords: Mapping[str, str] = {}
@@ -37,11 +37,6 @@ OLD_NAMES: Mapping[str, Mapping[str, Successor]] = {
         "Write": Successor("cache.settings:Write"),
         "usual": Successor("cache.settings:default_settings"),
     },
-    "items": {
-        "hinted": Successor("items.documents:with_reserved_word_hint"),
-        "op": Successor("items.operations:op", {"given": "placeholders", "told": "return_old_on_failure"}),
-        "packed": Successor("items.operations:serialize_document"),
-    },
     "kv": {"consistency_of": Successor("kv.reads:parse_consistency")},
     "kv.scan": {"after_prefix": Successor("kv.scan:prefix_end")},
     "lock.inspection": {
@@ -57,9 +52,14 @@ OLD_NAMES: Mapping[str, Mapping[str, Successor]] = {
 
 def add_old_names(module_name: str) -> None:
     """Define the old names of a module and of its classes."""
+    define_old_names(module_name, OLD_NAMES[module_name.removeprefix(PACKAGE)], PACKAGE)
+
+
+def define_old_names(module_name: str, successors: Mapping[str, Successor], prefix: str) -> None:
+    """Define the old names in `successors`, whose paths follow `prefix`. An extension's client calls this itself."""
     module = sys.modules[module_name]
-    for old_name, successor in OLD_NAMES[module_name.removeprefix(PACKAGE)].items():
-        value = resolve_name(PACKAGE + successor.path)
+    for old_name, successor in successors.items():
+        value = resolve_name(prefix + successor.path)
         if successor.keywords:
             value = _with_old_keywords(value, successor.keywords)
         class_name, _, name = old_name.rpartition(".")

@@ -40,9 +40,6 @@ MOVED_MODULES = {
     "tenfold.client.watch": "tenfold.client.kv.watch",
     "tenfold.cluster.records": "tenfold.cluster.formats.record_batches",
     "tenfold.node.storage.floor": "tenfold.bench.internal.wal",
-    # Released in 0.5.0.
-    "tenfold.chaos.against": "tenfold.chaos.programs.against",
-    "tenfold.chaos.against.servers": "tenfold.chaos.programs.against.servers",
     # Released in 0.5.0, and imported by users' own workloads.
     "tenfold.chaos.checkers.verdict": "tenfold.chaos.selftest.verdict",
     "tenfold.chaos.faults.convergence": "tenfold.chaos.base.convergence",

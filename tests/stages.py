@@ -24,7 +24,7 @@ def stage_of(path, markers):
     if "extended" in markers:
         return "extended-alone" if markers & {"alone", "timed"} else "extended"
     if "alone" in markers:
-        return "experiments" if folder == "process" else "walkthroughs"
+        return "experiments" if "/process/" in path else "walkthroughs"
     return "long" if "long" in markers else "quick"
 
 

@@ -21,7 +21,7 @@ DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
 class GraphEntity(_message.Message):
-    """A node, a relationship or the schema of a graph. node/engines/graph/entities.py defines both fields."""
+    """A node, a relationship or the schema of a graph. extensions/graph/engine/entities.py defines both fields."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

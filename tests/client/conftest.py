@@ -6,10 +6,6 @@ from tests.client.fake_cluster import FakeCluster, limits_with
 from tests.client.virtual_time import VirtualLoop
 
 
-def pytest_configure(config):
-    config.addinivalue_line("markers", "cluster(**settings): the shards, nodes and limits of the test's cluster")
-
-
 def pytest_asyncio_loop_factories(config, item):
     return {"virtual": VirtualLoop}
 

@@ -31,7 +31,8 @@ PROCESS_TESTS = (
 )
 TESTS = (
     *(f"tests/{package}" for package in CORE),
-    *(f"tests/node/protocols/{name}" for name in ("redis", "memcached", "sqs", "kafka", "s3")),
+    "tests/node/protocols/redis",
+    *(f"tests/extensions/{name}/protocols" for name in ("memcached", "sqs", "kafka", "s3")),
     *(f"tests/process/test_{name}.py" for name in PROCESS_TESTS),
     *sorted(str(path.relative_to(ROOT)) for path in ROOT.glob("tests/node/test_*.py")),
     "tests/client/contract",

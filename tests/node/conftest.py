@@ -12,7 +12,7 @@ from tests.node.cluster_world import TIMEOUT_S, ClusterWorld
 from tests.timeouts import add_timeouts
 
 HERE = Path(__file__).parent
-REDIS_FOLDERS = (HERE / "engines" / "cache", HERE / "protocols" / "redis", HERE / "protocols" / "memcached")
+REDIS_FOLDERS = (HERE / "engines" / "cache", HERE / "protocols" / "redis")
 
 
 def pytest_asyncio_loop_factories(config, item):

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from tenfold.cluster import extensions
+from tenfold.cluster.extensions import Part
 from tenfold.extensions.postgres.engine import programs
 from tests.process.command import REPOSITORY
 from tests.process.power.ledger import SERVICES
@@ -76,7 +78,7 @@ def test_a_hundred_real_power_cuts_lose_nothing(cut_power, file_system, seed, no
 
 
 def test_the_ledger_writes_to_every_engine_that_stores_data():
-    engines = {path.parent.name for path in (REPOSITORY / "node/engines").glob("*/__init__.py")}
+    engines = extensions.folders(Part.ENGINE).keys()
     assert engines - SERVICES.keys() == {"database", "reset"}  # One is the base of others, and one only deletes.
 
 

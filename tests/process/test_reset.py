@@ -16,6 +16,8 @@ from confluent_kafka.admin import AdminClient
 
 from tenfold import DeadlineExceeded, StaleToken, SyncClient, SyncLocalCluster, TenfoldError
 from tenfold.client.kv.watch import Change
+from tenfold.cluster import extensions
+from tenfold.cluster.extensions import Part
 from tests.process.command import (
     LIMIT_S,
     REPOSITORY,
@@ -52,8 +54,9 @@ def client(cluster):
 
 def test_every_engine_and_protocol_has_a_check():
     """A new one needs a function in reset_services.py, which fails unless a reset empties it."""
-    folders = [*REPOSITORY.glob("node/engines/*/__init__.py"), *REPOSITORY.glob("node/protocols/*/__init__.py")]
-    assert {"/".join(path.parts[-3:-1]) for path in folders} == CHECKS.keys() | WITHOUT_DATA
+    engines = {f"engines/{name}" for name in extensions.folders(Part.ENGINE)}
+    protocols = {f"protocols/{name}" for name in extensions.folders(Part.PROTOCOL)}
+    assert engines | protocols == CHECKS.keys() | WITHOUT_DATA
 
 
 def test_a_reset_does_not_start_postgres(cluster):

@@ -11,7 +11,10 @@ from tests.tidy.blocks import run_blocks, runnable
 
 pytestmark = pytest.mark.alone
 
-SHIPPED_FOLDERS = ("tenfold/", "proto/", "cluster/", "node/", "client/", "chaos/", "bench/", "examples/", "docs/")
+SHIPPED_FOLDERS = (
+    *("tenfold/", "proto/", "cluster/", "node/", "client/", "chaos/", "bench/"),
+    *("extensions/", "examples/", "docs/"),
+)
 NOT_IN_THE_PACKAGE = ("docs/generate/", "docs/site/", "tenfold/old_names.")
 
 

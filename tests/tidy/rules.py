@@ -4,6 +4,7 @@ A rule takes a file's path and all nodes of its syntax tree, the module first, a
 """
 
 import ast
+from fnmatch import fnmatch
 
 FUNCTION_LINES_MAX = 80
 PAUSE_SECONDS_MAX = 0.1
@@ -28,6 +29,7 @@ ADAPTERS = (
     "node/metrics/loop_watchdog.py",
     "node/transport/",
     "node/protocols/",
+    "extensions/*/protocols/",
     "extensions/postgres/engine/",
     "node/engines/cache/",
     "extensions/edge/engine/",
@@ -38,6 +40,7 @@ ADAPTERS = (
     "node/storage/threads.py",
     "client/cache/",
     "client/cli/",
+    "extensions/*/commands/",
     "client/ui/",
     "client/core/sync_wrapper.py",
     "client/core/client_thread.py",
@@ -72,14 +75,12 @@ The cache is simulated all the same: it iterates over no result of `asyncio.wait
 FILE_OPENERS = (
     ".ci/install.py",
     "bench/studies/compare/bounds.py",
-    "extensions/explorer/bench/explore/compiled.py",
-    "extensions/explorer/bench/explore/programs/",
     "bench/internal/fixture.py",
     "bench/internal/paired/",
     "bench/studies/load/utilization.py",
-    "extensions/explorer/bench/suite/",
     "bench/internal/space/shapes/trial.py",
     "cluster/cgroups.py",
+    "cluster/extensions.py",
     "node/backup/",
     "node/directories.py",
     "node/metrics/loop_watchdog.py",
@@ -100,8 +101,10 @@ FILE_OPENERS = (
     "cluster/remote/ca_file.py",
     "cluster/remote/kubernetes_api.py",
     "chaos/",
+    *("extensions/*/checks/", "extensions/demo/", "extensions/explorer/", "extensions/lessons/"),
     "client/blob/files.py",
     "client/cli/",
+    "extensions/*/commands/",
     "bench/internal/manual.py",
     "bench/internal/hops/",
     "bench/harness/instrumented_cluster.py",
@@ -142,6 +145,11 @@ MUTATORS = frozenset(
 FORBIDDEN_CALLS = frozenset({"TaskGroup", "wait", "as_completed", "to_thread"})
 FORBIDDEN_IMPORTS = frozenset({"threading", "concurrent", "multiprocessing"})
 PATH_METHODS = frozenset({"read_text", "write_text", "read_bytes", "write_bytes"})
+
+
+def is_below(path, prefixes):
+    """Return whether the path begins with one of the prefixes, which may contain `*`."""
+    return any(fnmatch(path, f"{prefix}*") for prefix in prefixes)
 
 
 def short_names(path, nodes):
@@ -215,7 +223,7 @@ def _last_name(node):
 
 def one_loop(path, nodes):
     """Simulated code uses no threads and no asyncio function whose order depends on object identity."""
-    if path.startswith(ADAPTERS):
+    if is_below(path, ADAPTERS):
         return
     for node in nodes:
         modules = []
@@ -238,7 +246,7 @@ def one_loop(path, nodes):
 
 def files_in_their_place(path, nodes):
     """Only storage, the launcher, tools and code that handles users' files open files."""
-    if path.startswith(FILE_OPENERS):
+    if is_below(path, FILE_OPENERS):
         return
     for node in nodes:
         if not isinstance(node, ast.Call):

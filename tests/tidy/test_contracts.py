@@ -40,7 +40,7 @@ VIOLATIONS = [
     ("pure", "node/engines/kv/machine.py", "import time", "time"),
     ("pure", "cluster/raft/core.py", "import random", "random"),
     ("pure", "cluster/ring/ring.py", "from os import path", "os"),
-    ("chaos", "chaos/selftest/history.py", "import tenfold.extensions.explorer", "tenfold.extensions.explorer"),
+    ("chaos", "chaos/selftest/history.py", "import tenfold.chaos.watch", "tenfold.chaos.watch"),
     ("selftest", "chaos/selftest/history.py", "import tenfold.chaos.selftest.sim", "tenfold.chaos.selftest.sim"),
     (
         "explorer",
@@ -52,8 +52,8 @@ VIOLATIONS = [
     (
         "workloads",
         "chaos/selftest/services/kv/workload.py",
-        "import tenfold.extensions.postgres.checks.sql",
-        "tenfold.extensions.postgres.checks.sql",
+        "import tenfold.chaos.selftest.services.cache",
+        "tenfold.chaos.selftest.services.cache",
     ),
     ("pure-explorer", "extensions/explorer/gating/scheduler.py", "import time", "time"),
     (

@@ -4,8 +4,8 @@ An *offence* is a request that a firewall policy of the edge (the HTTP gateway) 
 a client for `for_s` seconds once it has committed `after` offences within `within_s` seconds.
 
 Offences are counted in the key-value store, by compare-and-swap and in the background. The node that records the
-decisive one writes a ban (`extensions/edge/client/bans.py`), and every node learns of it through its watch of the configuration.
-An *offender* is a client under one policy, and is identified by the key that its ban would have.
+decisive one writes a ban (`extensions/edge/client/bans.py`), and every node learns of it through its watch of the
+configuration. An *offender* is a client under one policy, and is identified by the key that its ban would have.
 
 Memory is bounded however many addresses offend. The offenders share a fixed number of keys, the *buckets*, each of
 which keeps only its latest offenders. The bans, and the offences that wait for the store, are limited too.

@@ -3,7 +3,8 @@
 The *edge* is Tenfold's HTTP gateway, a reverse proxy on each node. The *client* sent the request. A *route* leads it to
 a *service*, one of whose *servers* answers it over a *backend* connection. The *head* of a message is its first line
 and its headers, and the *target* of a request is its path and query. A *shield* is another node whose cache is asked
-before the service. The implementations of the interfaces are in `extensions/edge/protocols/edge`, unless they say otherwise.
+before the service. The implementations of the interfaces are in `extensions/edge/protocols/edge`, unless they say
+otherwise.
 
 Bodies are streamed. An exchange holds only the data of one socket read in each direction, plus the start of a request
 body that may have to be sent again in a retry.

@@ -13,8 +13,8 @@ others answer a command:
     Restart    none
 
 Apart from the two HTTP events, all are plain values, in which numbers stand for gates and senders. A run can therefore
-be recorded as a list of events, and replayed without any process. tests/extensions/explorer/explore/transcripts has such
-recordings, which contain the names of these classes and fields.
+be recorded as a list of events, and replayed without any process. tests/extensions/explorer/explore/transcripts has
+such recordings, which contain the names of these classes and fields.
 """
 
 from __future__ import annotations

@@ -21,7 +21,7 @@ from typing import Any
 from tenfold.client.core.arguments import as_text
 from tenfold.client.core.metadata_cache import MetadataCache
 from tenfold.client.core.sync_wrapper import SyncWrapper, blocking
-from tenfold.client.old_names import add_old_names
+from tenfold.client.old_names import Successor, define_old_names
 from tenfold.client.txn import Transactions
 from tenfold.client.txn.service import StoreClient
 from tenfold.cluster.errors import Code, TenfoldError, not_found
@@ -332,4 +332,9 @@ class SyncItems(SyncWrapper[Items]):
     table = blocking(Items.table, SyncTable)
 
 
-add_old_names(__name__)
+_OLD_NAMES = {
+    "hinted": Successor("documents:with_reserved_word_hint"),
+    "op": Successor("operations:op", {"given": "placeholders", "told": "return_old_on_failure"}),
+    "packed": Successor("operations:serialize_document"),
+}
+define_old_names(__name__, _OLD_NAMES, f"{__name__}.")

@@ -1,7 +1,8 @@
 """Changes Postgres settings and creates extensions, for `tenfold sql config` and `tenfold sql enable`.
 
 The command stores a request in the cluster's key-value store. The node that runs the Postgres primary validates and
-applies the request, and stores a reply, for which the command polls. extensions/postgres/engine/config_file.py defines the keys.
+applies the request, and stores a reply, for which the command polls. extensions/postgres/engine/config_file.py defines
+the keys.
 """
 
 from __future__ import annotations

@@ -93,7 +93,7 @@ def render_settings(major: int, folder: str, node: str, quorum: str, *, has_stat
 
 
 def render_user_settings(values: Mapping[str, str]) -> str:
-    """Return the file with the users' settings. extensions/postgres/engine/config_file.py must have validated `values`."""
+    """Return the file with the users' settings. config_file.py must have validated `values`."""
     escaped = {name: value.replace("'", "''") for name, value in values.items()}
     return "".join(f"{name} = '{value}'\n" for name, value in sorted(escaped.items()))
 

@@ -4,7 +4,8 @@ Frameworks often spell out a default, as Spring Data does with `"track_scores": 
 as leaving it out, so `check_keys` drops it. Any other value is refused by name.
 
 The values are those of Elasticsearch's API specification and reference. A tuple lists alternatives: other spellings,
-or the defaults of different releases. The URL parameters are in extensions/elasticsearch/protocols/elasticsearch/parameter_defaults.py.
+or the defaults of different releases. The URL parameters are in
+extensions/elasticsearch/protocols/elasticsearch/parameter_defaults.py.
 """
 
 from __future__ import annotations

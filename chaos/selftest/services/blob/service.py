@@ -7,7 +7,7 @@ from tenfold.chaos.selftest.services.blob.probes import PROBES
 
 SERVICE = Service(
     "blob",
-    other_workloads=("s3",),
+    other_workloads=(),
     scenarios=(*PROBES, *JOURNEYS),
     transparency=transparency("blob", "buckets", bug="applies-twice"),
     sidecars=("blob",),

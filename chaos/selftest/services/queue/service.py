@@ -7,7 +7,7 @@ from tenfold.chaos.selftest.services.queue.probes import PROBES
 
 SERVICE = Service(
     "queue",
-    other_workloads=("sqs",),
+    other_workloads=(),
     scenarios=(*PROBES, *JOURNEYS),
     transparency=transparency("queue", "queues", bug="queues-keep-ids-in-memory"),
     sidecars=("queue", "txn"),

@@ -7,7 +7,7 @@ from tenfold.chaos.selftest.services.stream.probes import PROBES
 
 SERVICE = Service(
     "stream",
-    other_workloads=("kafka",),
+    other_workloads=(),
     scenarios=(*PROBES, *JOURNEYS),
     transparency=transparency("stream", "topics", bug="applies-twice"),
     overlaps={

@@ -1,8 +1,8 @@
 """Request shapes for the AWS JSON protocols: the parameters of an operation, with their types and limits.
 
 The dispatcher checks each request against its shape before the operation runs. A parameter at any depth is either
-declared, so that the operation honours it, or refused by name. tests/extensions/aws/protocols/test_parameters.py compares
-the shapes with botocore's service models and checks that each declared parameter has an effect.
+declared, so that the operation honours it, or refused by name. tests/extensions/aws/protocols/test_parameters.py
+compares the shapes with botocore's service models and checks that each declared parameter has an effect.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """DynamoDB errors, in AWS's wording because programs parse it, and their mapping from Tenfold's errors.
 
-Tenfold's errors come from the items engine (extensions/items/engine), which stores the tables. A ShapeError comes from the
-check of a request's parameters against their declared types and limits.
+Tenfold's errors come from the items engine (extensions/items/engine), which stores the tables. A ShapeError comes from
+the check of a request's parameters against their declared types and limits.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Query and Scan: the validation that they share, and how one page of results is read.
 
-The items engine (extensions/items/engine) stores the tables, and spreads their partitions over the shards. A Query reads one
-partition in one shard, and a Scan reads the shards in order. An index name of "" stands for the table itself.
+The items engine (extensions/items/engine) stores the tables, and spreads their partitions over the shards. A Query
+reads one partition in one shard, and a Scan reads the shards in order. An index name of "" stands for the table itself.
 """
 
 from __future__ import annotations

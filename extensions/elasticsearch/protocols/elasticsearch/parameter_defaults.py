@@ -1,7 +1,7 @@
 """The URL parameters and body keys of each operation that are accepted only with their default values.
 
-extensions/search/engine/defaults.py explains the rule, and has the options inside bodies. The operations have the names of
-Elasticsearch's API specification, as in faults.py.
+extensions/search/engine/defaults.py explains the rule, and has the options inside bodies. The operations have the names
+of Elasticsearch's API specification, as in faults.py.
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
 The terms are those of `decisions.py`: a read, the rival that outdates it, and the write that does the harm. A remedy
 must remove the finding when it is followed to the letter. `SELECT ... FOR UPDATE`, for example, is no remedy for a row
-that does not exist yet, nor for a count. tests/extensions/explorer/process/test_race_remedies.py applies them on a real Postgres,
-and tests/extensions/explorer/explore/races/test_remedies.py in a simulation.
+that does not exist yet, nor for a count. tests/extensions/explorer/process/test_race_remedies.py applies them on a real
+Postgres, and tests/extensions/explorer/explore/races/test_remedies.py in a simulation.
 """
 
 from __future__ import annotations

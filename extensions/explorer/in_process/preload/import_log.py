@@ -29,7 +29,7 @@ MODEL = "model"
 
 STANDARD_LIBRARY = os.path.dirname(os.__file__) + os.sep
 PACKAGE_FOLDERS = ("/site-packages/", "/dist-packages/")
-TENFOLD_LIBRARIES = ("client", "cluster", "proto", "moved", "")
+TENFOLD_LIBRARIES = ("client", "cluster", "extensions", "proto", "moved", "")
 """The parts of `tenfold` that count as a library even if it runs from a checkout."""
 
 

@@ -13,8 +13,8 @@ The model shares its node's disk faults. A running server then finds a bad page,
 end of its log.
 
 The relay is the local proxy through which a standby reaches its primary. Its target is the primary's socket path.
-The election (`extensions/postgres/engine/member.py`) controls the model through the same interfaces as a real server. A term
-is the period of one primary. The only data is a bank, whose clients transfer money between accounts.
+The election (`extensions/postgres/engine/member.py`) controls the model through the same interfaces as a real server. A
+term is the period of one primary. The only data is a bank, whose clients transfer money between accounts.
 """
 
 from __future__ import annotations

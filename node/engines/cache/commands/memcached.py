@@ -1,4 +1,4 @@
-"""The Memcached commands on one key. `extensions/memcached/protocols/memcached` validates their arguments and sends them.
+"""The Memcached commands on one key. The extension `memcached` validates their arguments and sends them.
 
 They are internal commands, which Redis clients cannot send. A command returns Memcached's own status, such as STORED.
 

@@ -20,8 +20,9 @@ from tenfold.chaos.selftest.sequences.findings import check_sequences
 from tenfold.chaos.selftest.sequences.runner import Access, Plan, SequenceRunner
 from tenfold.chaos.selftest.sequences.sequence import CALL_DEADLINE_S
 from tenfold.chaos.selftest.sequences.table import Side
-from tenfold.chaos.selftest.service import CORE_SERVICES, load_service, load_tables, transparency_of
+from tenfold.chaos.selftest.service import CORE_SERVICES, load_tables, service_of, transparency_of
 from tenfold.chaos.selftest.services.cache.operations import DurableKeys
+from tenfold.chaos.selftest.workloads.registry import workloads_with
 from tenfold.client.clusters import create_client
 from tests.process.command import LIMIT_S, run_text
 from tests.process.releases import LAST_RELEASE, check_out, run_release
@@ -34,7 +35,7 @@ ROUNDS = 10
 STEPS_PER_ROUND = 150
 MISSED_SHARE_MAX = 0.1
 """The steps are random, so a run may miss a rare operation."""
-WORKLOADS = [name for service in CORE_SERVICES for name in (service, *load_service(service).other_workloads)]
+WORKLOADS = [name for name in dict.fromkeys([*CORE_SERVICES, *workloads_with("workload")]) if service_of(name)]
 TABLES = {table.name: table for table in load_tables(WORKLOADS)}
 """Each gets a run of its own. In a shared one, the cheapest operations of a service would take most of its steps."""
 

@@ -24,9 +24,10 @@ from tenfold.extensions.explorer.runtime.options import Options, build_experimen
 from tenfold.extensions.postgres.engine import programs
 from tests.process.command import TENFOLD
 from tests.process.release_0_2_0.commands import fields
+from tests.process.releases import folder_of
 
-FINDINGS = Path(__file__).parent / "release_0_4_0/findings"
-FINDINGS_0_5_0 = Path(__file__).parent / "release_0_5_0/findings"
+FINDINGS = folder_of("0.4.0") / "findings"
+FINDINGS_0_5_0 = folder_of("0.5.0") / "findings"
 FAULTS = {"count": "lose-reply", "notify": "error, all retries", "order": "crash-after", "deposit": "race"}
 OPTIONS = {
     "count": ["--faults", "lose-reply"],

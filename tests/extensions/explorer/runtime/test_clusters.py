@@ -44,7 +44,11 @@ def test_the_cluster_of_tenfold_up_of_chaos_runs_and_of_benchmarks_syncs_whateve
 
 def test_no_other_code_asks_for_it():
     asks = re.compile(r"make_disposable\(|\bdisposable=|spares_nodes=")
-    sources = (path for top in ("bench", "chaos", "client", "cluster") for path in (REPOSITORY / top).rglob("*.py"))
+    sources = (
+        path
+        for top in ("bench", "chaos", "client", "cluster", "extensions")
+        for path in (REPOSITORY / top).rglob("*.py")
+    )
     assert {str(path.relative_to(REPOSITORY)) for path in sources if asks.search(path.read_text())} == {
         "extensions/explorer/explore/command/program_runner.py",
         "extensions/explorer/pytest_explore/explorer.py",

@@ -2,11 +2,10 @@
 
 import json
 import shutil
-from pathlib import Path
 
 import pytest
 
-from tests.process.command import run_failing, run_json, run_text
+from tests.process.command import REPOSITORY, run_failing, run_json, run_text
 
 ITEM = '{"customer": "ann", "number": 17, "total": 9.5}'
 
@@ -68,7 +67,7 @@ def test_log_of_an_older_release_is_replayed_completely(tmp_path, folder):
     60 orders were loaded, one was overwritten and one was deleted.
     """
     cluster_dir = tmp_path / "c"
-    shutil.unpack_archive(Path(__file__).with_name(folder) / "directory.tar.gz", cluster_dir)
+    shutil.unpack_archive(REPOSITORY / "tests/process" / folder / "directory.tar.gz", cluster_dir)
     try:
         run_text(cluster_dir, "up")
         orders = {

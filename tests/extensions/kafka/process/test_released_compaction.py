@@ -4,7 +4,6 @@
 """
 
 import shutil
-from pathlib import Path
 
 import pytest
 
@@ -14,12 +13,13 @@ from tenfold.extensions.kafka.protocols.kafka.messages import ApiKey
 from tests.languages.kafka.connection import Connection
 from tests.process.release_0_2_0.write_directory import wait_until
 from tests.process.release_0_4_0.write_compacted import SURVIVORS, TOPIC
+from tests.process.releases import folder_of
 
 pytestmark = pytest.mark.long
 
 
 def test_compacted_lz4_batches_are_fetched_with_independent_blocks(tmp_path):
-    shutil.unpack_archive(Path(__file__).parent / "release_0_4_0/compacted.tar.xz", tmp_path / "cluster")
+    shutil.unpack_archive(folder_of("0.4.0") / "compacted.tar.xz", tmp_path / "cluster")
     with SyncLocalCluster(nodes=1, shards=1, dir=tmp_path / "cluster") as cluster:
         port = int(cluster.env()["KAFKA_BOOTSTRAP_SERVERS"].rpartition(":")[2])
         topics = [{"topic": TOPIC, "partitions": [{"partition": 0, "fetch_offset": 0, "partition_max_bytes": 1 << 20}]}]

@@ -17,7 +17,7 @@ from tests.extensions.postgres.process.postgres_primary import find_primary
 from tests.process.experiments import run_experiment
 
 KILLS = int(os.environ.get("KILLS", "2"))
-"""How often the primary is killed. `KILLS=20 pytest tests/extensions/postgres/process/test_sql.py` takes five minutes."""
+"""How often the primary is killed. With `KILLS=20`, this file takes five minutes."""
 WITHIN_S = 120
 SUMS = """select
     (select sum(abalance) from pgbench_accounts),
