@@ -19,11 +19,9 @@ from tenfold.bench.studies.quorums import command as quorums
 from tenfold.bench.studies.replication import command as replication
 from tenfold.bench.studies.scale import command as scale
 from tenfold.client.cli.typer_classes import SectionedGroup
-from tenfold.extensions.explorer.bench.explore import command as explore
-from tenfold.extensions.explorer.bench.suite import command as suite
 
 STUDIES = (load, scale, replication, failover, quorums, compare, diff)
-INTERNAL = (costs, dashboard, explore, fixture, growth, hops, lock, move, paired, simulator, soak, suite)
+INTERNAL = (costs, dashboard, fixture, growth, hops, lock, move, paired, simulator, soak)
 """The maintainers' commands. CONTRIBUTING.md lists them instead of the help."""
 
 
@@ -38,7 +36,7 @@ class BenchGroup(SectionedGroup):
 
 
 app = typer.Typer(
-    cls=BenchGroup,
+    cls=BenchGroup.with_extension_commands("bench"),
     epilog=f"Start with `tenfold bench load`. Each benchmark starts its own clusters, "
     f"and writes its report to {DEFAULT_OUT}.",
 )

@@ -1,7 +1,7 @@
 """`tenfold chaos`: test Tenfold, your design or your program under faults.
 
-`chaos explore`, `chaos test` and `chaos replay` test the user's own program. They are defined in `programs/`, which is
-imported only for them. The rest of this module checks guarantees: Tenfold's own, or those of a user's design.
+This module checks guarantees: Tenfold's own, or those of a user's design. An extension adds the commands that test the
+user's own program, and is imported only for them.
 
 `chaos run` runs an experiment: workloads use a cluster while faults are injected, the cluster is healed (all
 faults are undone), and checkers give a verdict on the history, which is the record of all operations and faults.
@@ -29,8 +29,6 @@ from tenfold.cluster.errors import invalid
 if TYPE_CHECKING:
     from tenfold.cluster.local.local_cluster import LocalCluster
 
-PROGRAM_COMMANDS = "tenfold.extensions.explorer.commands"
-
 # Commands import the experiment and the checkers late, so that other `tenfold` commands start fast.
 
 
@@ -43,11 +41,7 @@ def __getattr__(name: str) -> Any:
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
 
-app = typer.Typer(
-    no_args_is_help=True,
-    epilog=CHOOSING_FAULTS,
-    cls=Group.with_late_commands(["explore", "test", "replay"], lambda _: import_module(PROGRAM_COMMANDS).app),
-)
+app = typer.Typer(no_args_is_help=True, epilog=CHOOSING_FAULTS, cls=Group.with_extension_commands("chaos"))
 nemesis_app = typer.Typer(no_args_is_help=True, cls=Group)
 app.add_typer(run_app, name="run", help=RUN_HELP, rich_help_panel=GUARANTEES)
 app.add_typer(

@@ -45,6 +45,8 @@ class Manifest(NamedTuple):
     packages: Sequence[str] = ()
     engine: str = ""
     command_group: str = ""
+    commands: Mapping[str, str] = MappingProxyType({})
+    """Commands outside its own group, such as `chaos test`, and the module of the extension whose `app` has each."""
     core_workloads: Mapping[str, str] = MappingProxyType({})
     old_modules: Mapping[str, str] = MappingProxyType({})
 
@@ -147,6 +149,19 @@ def _names_by_package(part: Part) -> Mapping[str, str]:
 def client_attribute(module: str) -> str:
     """Return the attribute of `Client` to which a module belongs. The core's may be a single file in `client`."""
     return owner(Part.CLIENT, module) or module.rpartition(".")[2]
+
+
+def commands_in(group: str) -> Mapping[str, str]:
+    """Return the importable module of each command that extensions add to a group. "" is the top level.
+
+    The commands of one extension are in the order of its manifest.
+    """
+    return {
+        words.rpartition(" ")[2]: f"{manifest.package}.{module}"
+        for manifest in manifests().values()
+        for words, module in manifest.commands.items()
+        if words.rpartition(" ")[0] == group
+    }
 
 
 def extension_paths(pattern: str) -> list[Path]:

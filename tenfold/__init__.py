@@ -95,9 +95,6 @@ _LAZY_EXPORTS = {
 TOOL_GROUPS = {"bench": "bench/cli.py", "chaos": "chaos/cli.py", "sim": "chaos/selftest/sim/cli.py"}
 """The modules of the command groups that belong to no service."""
 
-PYTEST_COMMAND = "tenfold.extensions.explorer.pytest_explore.command"
-"""The module of `tenfold pytest`. No other command at the top level needs the tests of users' programs."""
-
 COMPLETION_VARIABLE = "_TENFOLD_COMPLETE"
 """Set by the shell when it asks Typer for completions."""
 
@@ -210,7 +207,7 @@ def _create_root_app() -> typer.Typer:
     from tenfold.client.cli.typer_classes import RootGroup
 
     app = typer.Typer(
-        cls=RootGroup.with_late_commands(["pytest"], lambda _: import_module(PYTEST_COMMAND).app),
+        cls=RootGroup.with_extension_commands(""),
         epilog=CHOOSING_FAULTS,
         name="tenfold",
         help="Run a replicated, sharded cluster on this host, use its services, and test it under faults.",
@@ -259,8 +256,6 @@ def compose(arguments: Sequence[str], *, complete: bool = False) -> typer.Typer:
             trace,
         )
         from tenfold.examples import command as example
-        from tenfold.extensions.demo import command as demo_command
-        from tenfold.extensions.lessons import command as learn
         from tenfold.node.backup import commands as backup
         from tenfold.node.doctor import commands as doctor
         from tenfold.node.serve import commands as serve
@@ -281,8 +276,6 @@ def compose(arguments: Sequence[str], *, complete: bool = False) -> typer.Typer:
             diagnostics,
             doctor,
             example,
-            demo_command,
-            learn,
             docs,
         ):
             app.add_typer(module.app)

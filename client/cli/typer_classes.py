@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import copy
+from importlib import import_module
 from typing import Any, ClassVar
 
 import typer
@@ -17,7 +18,7 @@ from typer.core import TyperCommand, TyperGroup
 from tenfold.client.cli.help_page import format_help_page
 from tenfold.client.cli.overview import EXPECTED_COMMANDS, SECTIONS, SYNONYMS
 from tenfold.client.cli.plain_values import convert_plain_values
-from tenfold.cluster import renamed
+from tenfold.cluster import extensions, renamed
 from tenfold.cluster.lazy_mapping import LazyMapping
 from tenfold.cluster.service_names import respell
 
@@ -36,6 +37,12 @@ class Group(TyperGroup):
         `load` returns an app that has the command of a name.
         """
         return type(cls.__name__, (cls,), {"late_apps": LazyMapping(names, load)})
+
+    @classmethod
+    def with_extension_commands(cls, group: str) -> type[Group]:
+        """Return a subclass with the late commands that the extensions' manifests add to `group`."""
+        modules = extensions.commands_in(group)
+        return cls.with_late_commands(modules, lambda name: import_module(modules[name]).app)
 
     def __init__(self, **settings: Any) -> None:
         super().__init__(**settings)

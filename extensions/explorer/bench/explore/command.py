@@ -134,7 +134,7 @@ def summarize(trials: list[Trial]) -> list[str]:
     return [*lines, f"Tenfold's own time: {own_cost_s:.2f} s a run"]
 
 
-@command(app, "explore", interrupted=INTERRUPTED)
+@command(app, "explore", interrupted=INTERRUPTED, hidden=True)
 async def bench_explore(
     output: Output,
     names: Annotated[list[str] | None, typer.Argument(help="Explore only these programs. Default: all.")] = None,

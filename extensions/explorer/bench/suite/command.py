@@ -72,7 +72,7 @@ def render(rounds: list[Round], figures: dict[str, Any]) -> str:
     return "\n".join(lines)
 
 
-@command(app, "suite", interrupted="interrupted")
+@command(app, "suite", interrupted="interrupted", hidden=True)
 def bench_suite(
     output: Output,
     arguments: Annotated[
