@@ -1,4 +1,4 @@
-"""Finds the parts of all services, in the core and in the extensions, without importing them.
+"""Finds the parts of all services, in the core and in the extensions. Only `load` imports anything of them.
 
 An *extension* is a folder of `extensions/` with a *manifest*, `extension.json`. A service has up to four *parts*: an
 engine, protocols, a client and a group of commands. The core keeps each kind of part in one folder, such as
@@ -10,13 +10,14 @@ depend on where a part is.
 
 from __future__ import annotations
 
+import importlib
 import json
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from enum import Enum
 from functools import cache
 from pathlib import Path
-from types import MappingProxyType
+from types import MappingProxyType, ModuleType
 from typing import NamedTuple
 
 ROOT = Path(__file__).parents[1]
@@ -131,6 +132,15 @@ def package(part: Part, name: str) -> str:
 def modules(part: Part, module: str) -> Mapping[str, str]:
     """Return the importable name of `module` in each part of this kind that has it, by the part's name."""
     return {name: module_name(path) for name, path in having(part, f"{module}.py").items()}
+
+
+@cache
+def load(part: Part, name: str, module: str) -> ModuleType | None:
+    """Import an optional module of a part. Return None if the part does not exist or does not have the module."""
+    folder = folders(part).get(name)
+    if folder is None or not (path := folder / f"{module}.py").exists():
+        return None
+    return importlib.import_module(module_name(path))
 
 
 def owner(part: Part, module: str) -> str:

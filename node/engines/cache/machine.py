@@ -60,16 +60,6 @@ class RedisMachine:
     def pulse(self, stamp: Stamp, view: View) -> None:
         """Do nothing when the shard's time advances, because no record expires by itself."""
 
-    def find_data(self, view: ReadView) -> str:
-        """Report stored keys, also those of a database that is no longer durable and therefore hides them."""
-        if not any(view.scan(b"", b"")):
-            return ""
-        # A node that has no Redis clients never imports these.
-        from tenfold.client.cache.settings import DATABASES
-        from tenfold.node.engines.cache.durable.layout import has_keys
-
-        return "Redis keys" if any(has_keys(view, db) for db in range(DATABASES)) else ""
-
     def wipe(self, command: ShardWipe, stamp: Stamp, view: View) -> bool:
         """Delete a batch of records for a reset, which erases the stored data, and return whether none is left.
 

@@ -2,17 +2,21 @@
 
 It asks whatever a reset empties: the state machines, the stores of the shard database, and the reset hooks. A service
 that does not say which of its rows are data has all of them counted, so a new one is covered without any code.
+
+The engine of a state machine says so in its module `contents.py`. There, `find_data(machine, view)` quickly returns a
+plural noun for a kind of users' data in the view, or "" if there is none.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 
+from tenfold.cluster import extensions
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.extensions import Part
 from tenfold.node.engines.database.machine import SqlMachine
 from tenfold.node.engines.reset.hook import NotExaminable, ResetHook
 from tenfold.node.replication.replica import Replica
-from tenfold.node.replication.state_machine.interface import BookkeepingMachine
 from tenfold.proto.gen.dump_pb2 import FindDataReply
 
 
@@ -27,10 +31,10 @@ def find_data_in_shard(replica: Replica) -> set[str]:
                 if database.unusable:
                     raise TenfoldError(Code.UNAVAILABLE, database.unusable)
                 kinds |= database.find_data()
-        elif isinstance(machine, BookkeepingMachine):
-            kinds.add(machine.find_data(view))
         elif any(view.scan(b"", b"")):
-            kinds.add(f"data of the service {name}")
+            engine = extensions.owner(Part.ENGINE, type(machine).__module__)
+            contents = extensions.load(Part.ENGINE, engine, "contents")
+            kinds.add(contents.find_data(machine, view) if contents else f"data of the service {name}")
     return kinds - {""}
 
 

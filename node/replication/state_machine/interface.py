@@ -97,14 +97,6 @@ class StateMachine(Protocol):
 
 
 @runtime_checkable
-class BookkeepingMachine(Protocol):
-    """A state machine that may have rows although it holds no data. In any other, every row counts as a user's data."""
-
-    def find_data(self, view: ReadView) -> str:
-        """Return a plural noun for a kind of users' data in the view, or "" if there is none. This must be quick."""
-
-
-@runtime_checkable
 class PreloadingMachine(Protocol):
     """A state machine whose `load` can take too long for a node that is serving other shards."""
 
