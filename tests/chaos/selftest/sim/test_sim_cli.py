@@ -2,12 +2,14 @@
 
 import json
 import shlex
-from itertools import pairwise
+from itertools import count, pairwise
+from types import SimpleNamespace
 
 import pytest
 
 from tenfold.chaos.selftest.history import read_history
 from tenfold.chaos.selftest.sim import case as cases
+from tenfold.chaos.selftest.sim import cli
 from tenfold.chaos.selftest.sim.case import Case
 from tenfold.chaos.selftest.sim.commands import bugs
 from tenfold.chaos.selftest.sim.run import Options
@@ -75,11 +77,13 @@ def test_several_jobs_find_a_bug_and_the_unmodified_code_passes(sim, monkeypatch
     assert [row["found"] for row in result.json()["bugs"]] == [True]
 
 
-def test_seeds_go_on_as_long_as_asked(sim):
-    result = sim("run", "--for", "1s", "--minutes", "0.05", "--seed", "7", "--json")
+def test_seeds_go_on_as_long_as_asked(sim, monkeypatch):
+    """By the command's clock, each seed takes ten seconds."""
+    monkeypatch.setattr(cli, "time", SimpleNamespace(monotonic=count(step=10).__next__))
+    result = sim("run", "--for", "15s", "--minutes", "0.05", "--seed", "7", "--json")
     assert result.code == 0, result.err
     seeds = [row["seed"] for row in result.json()["seeds"]]
-    assert seeds == list(range(7, 7 + len(seeds))) and "starting at seed 7" in result.err
+    assert seeds == [7, 8] and "starting at seed 7" in result.err
 
 
 @pytest.mark.parametrize(
