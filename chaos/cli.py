@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 def __getattr__(name: str) -> Any:
     """Resolve the names that releases up to 0.7.0 defined here, and that are now in `run_command/` (PEP 562)."""
-    for module in ("options", "run", "presets"):
+    for module in ("options", "arguments", "run", "presets"):
         members = vars(import_module(f"tenfold.chaos.run_command.{module}"))
         if name in members and not name.startswith("_"):
             return members[name]

@@ -208,7 +208,7 @@ def parse_workloads(text: str) -> tuple[str, ...]:
     if path := find_workload_file(text):
         load_model(path)  # Its mistakes are reported before anything starts.
         return (text,)
-    workloads = parse_names("load", text, workloads_with("workload"))
+    workloads = parse_names("workload", text, workloads_with("workload"))
     require_libraries(workloads)
     return workloads
 

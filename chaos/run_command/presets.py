@@ -1,6 +1,6 @@
 """The subcommands of `tenfold chaos run`.
 
-Each is a preset: the function `run` with its own defaults and a subset of its options. Most faults follow a random
+Each is a preset: its own defaults for `RunArguments`, and a subset of the options. Most faults follow a random
 schedule. The others run in rounds, which are fixed sequences of steps, such as a restart of every node in turn.
 """
 
@@ -9,25 +9,24 @@ from __future__ import annotations
 import inspect
 import itertools
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
 import typer
 
-from tenfold.chaos.run_command.run import arguments_from_file, run
+from tenfold.chaos.run_command.arguments import RunArguments, with_implied_values
+from tenfold.chaos.run_command.run import run
 from tenfold.chaos.selftest.workloads.registry import (
     SEPARATE_WORKLOADS,
     is_workload_file,
     load_modules,
     workloads_with,
 )
-from tenfold.client.cli.command import Group, command, was_passed
+from tenfold.client.cli.command import Group, command
 from tenfold.client.cli.help_page import format_help_page
+from tenfold.client.cli.output import Output
 from tenfold.cluster.remote.target import target_in_environment
 from tenfold.cluster.renamed import standard_fault_name
 from tenfold.cluster.service_names import respell
-
-if TYPE_CHECKING:
-    pass
 
 INTERRUPTED_MESSAGE = "interrupted; undoing the faults"
 ALL_SERVICES = ",".join(name for name in workloads_with("workload") if name not in SEPARATE_WORKLOADS)
@@ -35,6 +34,8 @@ ALL_INFRASTRUCTURE_FAULTS = "kill,pause,cut,latency,slow-disk,full,clock,kill-al
 NEUTRAL_FLAGS = ("--verbose", "--fail-fast", "--quick")
 """They may come before the name of a preset, a workload or a file, and do not select `any`."""
 WORKLOAD_OPTIONS = ("--workload", "--load")
+OLD_FIELDS = {"load": "workload"}
+"""An `experiment.py` that a user wrote for 0.11.0 or earlier has these names."""
 QUICK_DEFAULTS = (("duration", "10s"), ("rounds", 1))
 RUN_HELP = (
     "Check Tenfold's guarantees, or your own workload file, under faults.\n\n"
@@ -84,9 +85,9 @@ class Preset(NamedTuple):
     name: str
     help: str
     defaults: Iterable[tuple[str, object]]
-    """Parameters of `run` with their defaults in this preset. `load` is the parameter behind --workload."""
+    """Fields of `RunArguments` with their defaults in this preset."""
     hidden_options: str
-    """The parameters of `run` that the user cannot set, separated by spaces."""
+    """The fields that the user cannot set, separated by spaces."""
     quick_defaults: Iterable[tuple[str, object]] = ()
     """The defaults that differ with --quick, beside `QUICK_DEFAULTS`."""
 
@@ -100,7 +101,7 @@ CLUSTER_PRESETS = (
         without arguments. It needs a temporary cluster. With --quick, nodes are only killed, in about a minute.
         """,
         defaults=(
-            ("load", "kv,lock,queue,stream,blob,redis"),
+            ("workload", "kv,lock,queue,stream,blob,redis"),
             ("faults", "kill,pause,cut,power,damage"),
             ("nodes", 3),
             ("shards", 2),
@@ -108,7 +109,7 @@ CLUSTER_PRESETS = (
             ("rounds", 1),
             ("rate", 120),
         ),
-        hidden_options="load",
+        hidden_options="workload",
         quick_defaults=(("faults", "kill"),),
     ),
     Preset(
@@ -118,14 +119,14 @@ CLUSTER_PRESETS = (
         This is what `tenfold chaos run` does without arguments on an existing cluster.
         """,
         defaults=(
-            ("load", "kv,lock"),
+            ("workload", "kv,lock"),
             ("faults", "kill,pause,cut,power"),
             ("nodes", 3),
             ("shards", 2),
             ("duration", "40s"),
             ("rounds", 1),
         ),
-        hidden_options="load faults",
+        hidden_options="workload faults",
     ),
     Preset(
         "any",
@@ -145,19 +146,19 @@ CLUSTER_PRESETS = (
         host is not overloaded. This takes about 30 minutes. Only `connected` is left out.
         """,
         defaults=(
-            ("load", ALL_SERVICES),
+            ("workload", ALL_SERVICES),
             ("faults", ALL_INFRASTRUCTURE_FAULTS),
             ("nodes", 3),
             ("shards", 4),
             ("in_groups", True),
         ),
-        hidden_options="load faults rounds fencing",
+        hidden_options="workload faults rounds fencing",
     ),
     Preset(
         "kill",
         """Kill nodes under load and check that no acknowledged write is lost.""",
         defaults=(),
-        hidden_options="load faults rounds fencing",
+        hidden_options="workload faults rounds fencing",
     ),
     Preset(
         "members",
@@ -167,7 +168,7 @@ CLUSTER_PRESETS = (
         replicas are rebuilt elsewhere, and another is drained. Both are removed.
         """,
         defaults=(("faults", "members"), ("nodes", 3)),
-        hidden_options="load faults fencing",
+        hidden_options="workload faults fencing",
     ),
     Preset(
         "zone",
@@ -191,7 +192,7 @@ CLUSTER_PRESETS = (
         The exit code is also 1 if an operation failed, and 2 if an operation's outcome is unknown.
         """,
         defaults=(("faults", "rolling"), ("nodes", 3)),
-        hidden_options="load faults fencing",
+        hidden_options="workload faults fencing",
     ),
 )
 """The presets that belong to no single service. A service defines its own in `experiment.py` beside its workload."""
@@ -215,7 +216,9 @@ def _with_default(parameter: inspect.Parameter, default: Any) -> inspect.Paramet
 def _find_preset(name: str) -> Preset:
     """Return the preset in the `experiment.py` of a service, or one of those for the cluster itself."""
     if module := load_modules("experiment").get(name):
-        return Preset(name, module.__doc__ or "", module.DEFAULTS, module.HIDDEN_OPTIONS)
+        defaults = [(OLD_FIELDS.get(field, field), value) for field, value in module.DEFAULTS]
+        hidden = " ".join(OLD_FIELDS.get(field, field) for field in module.HIDDEN_OPTIONS.split())
+        return Preset(name, module.__doc__ or "", defaults, hidden)
     return next(preset for preset in CLUSTER_PRESETS if preset.name == name)
 
 
@@ -229,21 +232,19 @@ def _load_preset(name: str) -> typer.Typer:
     if "fencing" in hidden:  # All three concern only locks.
         hidden |= {"strict_timing", "lock_ttl"}
 
-    async def run_preset(**arguments: Any) -> int:
-        if arguments["quick"]:
-            quick_defaults = (*QUICK_DEFAULTS, *preset.quick_defaults)
-            arguments |= {name: value for name, value in quick_defaults if not was_passed(arguments["context"], name)}
-        if file := arguments.get("file"):
-            arguments |= arguments_from_file(file, arguments["context"])
-        return await run(**(defaults | arguments))
+    async def run_preset(output: Output, context: typer.Context, **options: Any) -> int:
+        quick_defaults = dict((*QUICK_DEFAULTS, *preset.quick_defaults))
+        arguments = with_implied_values(RunArguments(**(defaults | options)), context, quick_defaults)
+        return await run(arguments, context, output)
 
+    output, context, _ = inspect.signature(run_preset, eval_str=True).parameters.values()
     parameters = [
         _with_default(parameter, defaults.get(parameter.name, parameter.default))
-        for parameter in inspect.signature(run, eval_str=True).parameters.values()
+        for parameter in inspect.signature(RunArguments, eval_str=True).parameters.values()
         if parameter.name not in hidden
     ]
     # Typer reads the options from this attribute, which function types do not declare.
-    run_preset.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
+    run_preset.__signature__ = inspect.Signature([output, context, *parameters])  # type: ignore[attr-defined]
     run_preset.__doc__ = preset.help
     preset_app = typer.Typer()
     command(preset_app, name, interrupted=INTERRUPTED_MESSAGE)(run_preset)

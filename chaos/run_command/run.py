@@ -1,59 +1,28 @@
-"""Turns the options of `tenfold chaos run` into an experiment, runs it, and prints its verdict."""
+"""Runs the experiment of `tenfold chaos run` on a temporary or a running cluster, and prints its verdict."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING
 
 import typer
 
-from tenfold.chaos.base.run_directory import create_run_directory, to_directory_name
+from tenfold.chaos.base.run_directory import create_run_directory
 from tenfold.chaos.nemesis.catalog import fault_named
 from tenfold.chaos.nemesis.entry import Entry
 from tenfold.chaos.nemesis.faults.outages import KillAll, PowerCut
 from tenfold.chaos.nemesis.faults.process import Kill
+from tenfold.chaos.run_command.arguments import RunArguments, to_options
 from tenfold.chaos.run_command.options import (
-    Duration,
-    FailFast,
-    Faults,
-    Fencing,
-    File,
-    LockTtl,
-    Out,
-    PlantedBug,
-    Quick,
-    Rate,
-    Replicas,
-    Require,
-    Rounds,
-    RunningCluster,
-    Seed,
-    ShippedLimits,
-    StrictTiming,
-    Sync,
-    Verbose,
-    Workloads,
-    check_cluster,
-    parse_bug,
     parse_faults,
-    parse_lock_ttl,
-    parse_names,
-    parse_required,
-    parse_workloads,
 )
-from tenfold.chaos.selftest.duration import parse_duration
 from tenfold.chaos.selftest.workloads.registry import (
-    DEFAULT_WORKLOAD,
-    FILE_FAULTS,
-    LOCK_WORKLOAD,
     is_workload_file,
-    workloads_with,
 )
-from tenfold.client.cli.cluster.options import ElectionTimeout, Leaders, ZoneRtt, Zones, parse_zones
 from tenfold.client.cli.command import was_passed
 from tenfold.client.cli.lookup import DEFAULT_DIRECTORY, open_cluster
 from tenfold.client.cli.output import Exit, Failure, Output, error_message, exit_code, fail, note
@@ -61,7 +30,7 @@ from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.faults.commands import RUN
 from tenfold.cluster.remote.target import target_in_environment
 from tenfold.cluster.renamed import standard_fault_name
-from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology, parse_topology
+from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology
 
 if TYPE_CHECKING:
     from tenfold.chaos.selftest.checkers.result import CheckResult
@@ -69,8 +38,6 @@ if TYPE_CHECKING:
     from tenfold.chaos.selftest.groups import RunExperiment
     from tenfold.cluster.handle import ClusterHandle
 
-DEFAULT_REPLICAS = 3
-FILE_STEPS_PER_S = 200
 REPEATED_CHARACTERS_MAX = 160
 SUBSTITUTE_FAULT = "partition"
 """It deposes leaders as a kill does, and needs no control of the nodes' processes."""
@@ -94,13 +61,14 @@ def _reserving_violation_code() -> Iterator[None]:
 
 
 async def _perform(
-    run_one: RunExperiment, options: Options, results: Path, output: Output, *, in_groups: bool, verbose: bool
+    run_one: RunExperiment, options: Options, results: Path, output: Output, arguments: RunArguments
 ) -> Outcome:
     """Run an experiment, or its groups. After an interruption or a crash, report what the history shows so far."""
     from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
     from tenfold.chaos.run_command.progress_display import ProgressDisplay
     from tenfold.chaos.selftest import experiment, groups
 
+    in_groups, verbose = arguments.in_groups, arguments.verbose
     try:
         with ProgressDisplay(verbose=verbose) as display:
             if in_groups:
@@ -125,109 +93,19 @@ async def _perform(
         raise
 
 
-async def run(
-    output: Output,
-    context: typer.Context,
-    name: str = "",
-    in_groups: bool = False,
-    file: File = None,
-    load: Workloads = DEFAULT_WORKLOAD,
-    faults: Faults = "kill",
-    nodes: Annotated[int, typer.Option(help="Start this many nodes.")] = 5,
-    duration: Duration = "60s",
-    rounds: Rounds = 0,
-    seed: Seed = None,
-    out: Out = None,
-    replicas: Replicas = None,
-    shards: Annotated[int, typer.Option(help="Split the data into this many shards.")] = 12,
-    fencing: Fencing = True,
-    lock_ttl: LockTtl = None,
-    strict_timing: StrictTiming = False,
-    directory: RunningCluster = None,
-    zones: Zones = None,
-    zone_rtt: ZoneRtt = None,
-    leaders: Leaders = None,
-    election_timeout: ElectionTimeout = None,
-    require: Require = None,
-    bug: PlantedBug = None,
-    sync: Sync = True,
-    shipped_limits: ShippedLimits = False,
-    rate: Rate = None,
-    quick: Quick = False,
-    fail_fast: FailFast = False,
-    verbose: Verbose = False,
-) -> int:
-    """Run an experiment and return the exit code. Each preset offers a subset of these options.
-
-    `name` is that of the preset, or empty for `any`. `load` is the value of --workload, whose old name is --load.
-    """
-    from tenfold.chaos.selftest import experiment
-
-    replicas = min(DEFAULT_REPLICAS, nodes) if replicas is None else replicas
-    zone_names = parse_zones(zones)
-    if lock_ttl is not None and not name and load == DEFAULT_WORKLOAD and not was_passed(context, "load"):
-        load = LOCK_WORKLOAD
-    if is_workload_file(load):
-        name = name or to_directory_name(Path(load).stem)
-        rate = rate or FILE_STEPS_PER_S
-        if file is None and faults == "kill" and not was_passed(context, "faults"):
-            faults = FILE_FAULTS
-    kinds = () if (file or is_workload_file(load)) and faults in ("", "none") else parse_faults(faults)
-    topology = parse_topology(zone_names, zone_rtt, leaders, election_timeout)
-    check_cluster(nodes, replicas, shards, zone_names, topology, kinds)
-    workloads = _parse_suitable_workloads(load, kinds, strict_timing=strict_timing)
-    small_limits = sync and not shipped_limits  # Frequent flushes would save what --no-sync is meant to lose.
-    options = experiment.Options(
-        nodes=nodes,
-        replicas=replicas,
-        shards=shards,
-        duration_s=parse_duration(duration),
-        seed=seed if seed is not None else experiment.draw_seed(),
-        rounds=rounds,
-        fencing=fencing,
-        lock_ttl_ms=parse_lock_ttl(lock_ttl, workloads),
-        strict_timing=strict_timing,
-        faults=kinds,
-        workloads=workloads,
-        zones=tuple(zone_names),
-        topology=topology,
-        require=parse_required(require, workloads),
-        bug=parse_bug(bug),
-        sync=sync,
-        rate=rate,
-        is_quick=quick,
-        fails_fast=fail_fast,
-        file=str(file or ""),
-        has_faults_of_file=file is not None and not was_passed(context, "faults"),
-        small_limits=small_limits,
-        aims_faults=small_limits,  # With the shipped limits, a fault would wait in vain for a flush or a snapshot.
-        compares_under_load=small_limits and not strict_timing,  # Feeds of the shipped size take long to compare.
-    )
-    new_results = partial(_begin_run, options, name, out)
-    return await _run_and_report(options, directory, new_results, context, output, in_groups=in_groups, verbose=verbose)
-
-
-def _parse_suitable_workloads(load: str, kinds: tuple[str, ...], *, strict_timing: bool) -> tuple[str, ...]:
-    """Parse `--workload`. Raises InvalidArgument unless the workloads suit the faults and `--strict-timing`."""
-    from tenfold.chaos.selftest.workloads.requirements import require_file_for_client_faults
-
-    workloads = parse_workloads(load)
-    require_file_for_client_faults(workloads, kinds)
-    if strict_timing and not {"lock", "zookeeper"}.intersection(workloads):
-        raise invalid("strict_timing", "applies only to the workloads lock and zookeeper")
-    return workloads
-
-
-def _begin_run(options: Options, name: str, out: Path | None) -> Path:
-    """Create the directory of the results, now that the options are accepted. `name` is empty for `any`."""
-    results = create_run_directory(out, f"{name or '-'.join(options.workloads)}-{options.seed}")
-    if not name:
+def _create_results(options: Options, arguments: RunArguments) -> Path:
+    """Create the directory of the results, now that the options are accepted."""
+    results = create_run_directory(arguments.out, f"{arguments.name or '-'.join(options.workloads)}-{options.seed}")
+    if not arguments.name:
         _note_omitted_services(options.workloads)
     return results
 
 
 def _note_omitted_services(workloads: Iterable[str]) -> None:
-    """Any option selects `any` in place of `services`, which is easy to overlook."""
+    """Name the core services that the workloads leave out.
+
+    A bare `chaos run` checks all six. With an option such as --nodes it checks only keys, which is easy to overlook.
+    """
     from tenfold.chaos.selftest.service import CORE_SERVICES, services_of
 
     if omitted := [service for service in CORE_SERVICES if service not in services_of(workloads)]:
@@ -235,67 +113,38 @@ def _note_omitted_services(workloads: Iterable[str]) -> None:
         note(f"this run leaves out {', '.join(omitted)}; {advice}")
 
 
-async def _run_and_report(
-    options: Options,
-    directory: Path | None,
-    create_results: Callable[[], Path],
-    context: typer.Context,
-    output: Output,
-    *,
-    in_groups: bool,
-    verbose: bool,
-) -> int:
+async def run(arguments: RunArguments, context: typer.Context, output: Output) -> int:
     """Run an experiment on a temporary cluster or a running one, print its verdict, and return the exit code."""
     from tenfold.chaos.base.saved_settings import keeping_settings
     from tenfold.chaos.selftest import experiment
-    from tenfold.chaos.selftest.workloads.requirements import require_postgres
+    from tenfold.chaos.selftest.workloads.requirements import require_programs
 
-    if directory is None and not target_in_environment():
+    options = to_options(arguments, context)
+    if arguments.directory is None and not target_in_environment():
         nodes = [f"n{number}" for number in range(1, options.nodes + 1)]
         options = _with_timeline(options, nodes, options.zones[: options.nodes])
         with _reserving_violation_code():
-            results = create_results()
-            require_postgres(options.workloads, results)
-            outcome = await _perform(experiment.run, options, results, output, in_groups=in_groups, verbose=verbose)
-        advice = f"its files are in {results if in_groups else results / 'cluster'}"
+            results = _create_results(options, arguments)
+            require_programs(options.workloads, results)
+            outcome = await _perform(experiment.run, options, results, output, arguments)
+        advice = f"its files are in {results if arguments.in_groups else results / 'cluster'}"
     else:
         with _reserving_violation_code():
-            directory = directory or DEFAULT_DIRECTORY
+            directory = arguments.directory or DEFAULT_DIRECTORY
             async with open_cluster(directory) as cluster:
                 options = await _prepare_running_cluster(cluster, options, context)
-                results = create_results()
+                results = _create_results(options, arguments)
                 run_on = partial(experiment.run_on, cluster)
                 async with keeping_settings(cluster, directory):
-                    outcome = await _perform(run_on, options, results, output, in_groups=in_groups, verbose=verbose)
+                    outcome = await _perform(run_on, options, results, output, arguments)
         advice = "see `tenfold status`"
     with _reserving_violation_code():
-        code = print_verdict(outcome.check, output, results / experiment.REPORT, verbose=verbose)
+        code = print_verdict(outcome.check, output, results / experiment.REPORT, verbose=arguments.verbose)
     if outcome.recovery_error:
         note(f"error: the cluster never healed: {outcome.recovery_error} (cluster-recovers); {advice}")
         if code != Exit.FAILED:  # the exit code of a violation takes precedence
             return Exit.NEVER_HEALED
     return code
-
-
-def arguments_from_file(path: Path, context: typer.Context) -> dict[str, object]:
-    """Return the arguments of `run` that an experiment file sets, except those that the user passed as options."""
-    from tenfold.chaos.selftest.experiment_file import ExperimentFile
-
-    file = ExperimentFile(path, RUN)
-    arguments = {
-        "nodes": file.cluster.nodes,
-        "shards": file.cluster.shards,
-        "replicas": file.cluster.replicas,
-        **file.cluster.topology.arguments(),
-        "zones": ",".join(file.cluster.zones) or None,
-        "name": to_directory_name(file.name),
-        "load": ",".join(file.workloads(lambda name: parse_names("workload", name, workloads_with("workload")))),
-        "faults": ",".join(file.faults),
-        "duration": f"{file.duration_s:f}s",
-        "seed": file.seed,
-        "lock_ttl": file.lock_ttl,
-    }
-    return {name: value for name, value in arguments.items() if not was_passed(context, name)}
 
 
 def _with_timeline(options: Options, nodes: list[str], zones: Iterable[str]) -> Options:

@@ -38,13 +38,12 @@ from tenfold.chaos.selftest.verdict import (
     unmet_requirements,
     workload_names,
 )
+from tenfold.chaos.selftest.workloads.registry import load_spec
 
 GROUPS = "groups"
 GROUP_SIZE_MAX = 3
 WORKLOAD_RATE_PER_S = 60
 """At the usual rate, three workloads saturate two cores."""
-HEAVY_WORKLOADS = ("lock", "kafka", "jobs", "edge", "postgres", "graph", "s3", "blob", "elastic", "kv", "zookeeper")
-"""They start processes of their own, or keep a core busy, so they go into different groups."""
 OVERHEAD_S = 100.0
 """About how long an average group takes to start, to finish its last faults and repairs, and to be checked."""
 
@@ -68,7 +67,7 @@ def plan_groups(options: Options) -> dict[str, Options]:
 
 def _deal(workloads: Sequence[str]) -> list[tuple[str, ...]]:
     """Start a group with each heavy workload, and add the others to whichever group is smallest."""
-    groups = [[name] for name in workloads if name in HEAVY_WORKLOADS]
+    groups = [[name] for name in workloads if load_spec(name).is_heavy]
     for group in groups:
         if (same_service := f"append_{group[0]}") in workloads:  # Elsewhere it would start those processes again.
             group.append(same_service)

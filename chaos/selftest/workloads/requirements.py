@@ -9,7 +9,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from tenfold.chaos.nemesis.faults.clients import FAULTS_OF_CLIENTS
-from tenfold.chaos.selftest.workloads.registry import is_workload_file, load_spec
+from tenfold.chaos.selftest.workloads.registry import is_workload_file, load_spec, workloads_with
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.installation import install_command
 
@@ -24,7 +24,7 @@ def require_libraries(workloads: Iterable[str]) -> None:
     if users:
         missing = "; ".join(f"{library} for {', '.join(names)}" for library, names in sorted(users.items()))
         raise invalid(
-            "load", f"libraries are missing ({missing}); install them with: {install_command(*sorted(users))}"
+            "workload", f"libraries are missing ({missing}); install them with: {install_command(*sorted(users))}"
         )
 
 
@@ -43,12 +43,20 @@ def load_model(path: Path) -> object:
         return load_workload_file(path, includes_packages=False).model
 
 
-def require_postgres(workloads: Iterable[str], cluster_directory: Path) -> None:
-    """Raise InvalidArgument if a workload needs Postgres, and a new cluster in this directory would have none."""
-    if users := [workload for workload in workloads if load_spec(workload).needs_postgres]:
-        from tenfold.extensions.postgres.engine import programs  # Other runs need not import it.
+def require_timing_checks(workloads: Iterable[str]) -> None:
+    """Raise InvalidArgument if `--strict-timing` would change nothing for these workloads."""
+    if not any(load_spec(name).has_timing_checks for name in workloads):
+        suitable = [name for name in workloads_with("workload") if load_spec(name).has_timing_checks]
+        raise invalid("strict_timing", f"applies only to the workloads {' and '.join(suitable)}")
 
+
+def require_programs(workloads: Iterable[str], cluster_directory: Path) -> None:
+    """Raise InvalidArgument if a workload needs a program that a new cluster in this directory would not find."""
+    users: dict[str, list[str]] = {}
+    for workload in workloads:
         try:
-            programs.find(cluster_directory)
+            load_spec(workload).find_programs(cluster_directory)
         except LookupError as error:
-            raise invalid("load", f"cannot run {', '.join(users)}: {error}") from None
+            users.setdefault(str(error), []).append(workload)
+    if users:
+        raise invalid("workload", "; ".join(f"cannot run {', '.join(names)}: {why}" for why, names in users.items()))

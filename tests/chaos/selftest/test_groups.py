@@ -7,7 +7,6 @@ from tenfold.chaos.run_command.presets import ALL_INFRASTRUCTURE_FAULTS, ALL_SER
 from tenfold.chaos.selftest.experiment import HISTORY, Options, Outcome
 from tenfold.chaos.selftest.groups import (
     GROUP_SIZE_MAX,
-    HEAVY_WORKLOADS,
     WORKLOAD_RATE_PER_S,
     check_groups,
     plan_groups,
@@ -16,7 +15,7 @@ from tenfold.chaos.selftest.groups import (
 from tenfold.chaos.selftest.history import CLUSTER, Recorder, make_header, read_history
 from tenfold.chaos.selftest.report.experiment_page import repeat_command
 from tenfold.chaos.selftest.verdict import check_history, guarantees_of
-from tenfold.chaos.selftest.workloads.registry import workloads_with
+from tenfold.chaos.selftest.workloads.registry import load_spec, workloads_with
 
 TWO_GROUPS = Options(workloads=("kv", "elastic"))
 
@@ -28,7 +27,7 @@ def test_every_workload_is_in_one_small_group_whose_faults_suit_its_guarantees()
         {*workloads_with("workload")} - {"connected"}
     )
     for group in groups:
-        assert len(group.workloads) <= GROUP_SIZE_MAX and len(set(group.workloads) & set(HEAVY_WORKLOADS)) <= 1
+        assert len(group.workloads) <= GROUP_SIZE_MAX and sum(load_spec(name).is_heavy for name in group.workloads) <= 1
         guarantees = guarantees_of(group.workloads)
         assert ("damage" in group.faults) == ("blob-repaired" in guarantees)
         assert ("clock" in group.faults) == ("cache-expires" not in guarantees)

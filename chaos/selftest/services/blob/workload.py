@@ -157,4 +157,5 @@ WORKLOAD = register.register_spec(BlobRegisters, OPERATIONS_PER_KEY)._replace(
     not_checked=NOT_CHECKED,
     final_checks=[INTACT_FILES],
     observers=[watching_files],
+    is_heavy=True,
 )

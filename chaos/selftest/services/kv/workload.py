@@ -136,4 +136,5 @@ WORKLOAD = WorkloadSpec(
     guarantees=REGISTER_GUARANTEES,
     is_direct=lambda operation: True,
     final_checks=[STALLED_WATCH],
+    is_heavy=True,
 )

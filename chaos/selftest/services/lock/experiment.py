@@ -4,5 +4,5 @@ Nodes and lock holders are killed, paused and partitioned, and clocks jump. The 
 two holders and that no stale write is accepted.
 """
 
-DEFAULTS = ("load", "lock"), ("faults", "kill,pause,cut,clock")
-HIDDEN_OPTIONS = "load rounds"
+DEFAULTS = ("workload", "lock"), ("faults", "kill,pause,cut,clock")
+HIDDEN_OPTIONS = "workload rounds"

@@ -79,4 +79,6 @@ WORKLOAD = WorkloadSpec(
     missed_short_deadline=missed_short_deadline,
     is_direct=lambda operation: True,
     oracle="laws of locks",
+    is_heavy=True,
+    has_timing_checks=True,
 )

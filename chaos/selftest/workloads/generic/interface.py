@@ -121,7 +121,12 @@ class WorkloadSpec(NamedTuple):
     """The guarantees that `check` assesses."""
     libraries: Sequence[str] = ()
     """The optional packages that it needs, by the names that pip knows."""
-    needs_postgres: bool = False
+    find_programs: Callable[[Path], object] = lambda cluster_directory: None
+    """Raises LookupError, which says what to install, if the nodes of a new cluster would lack a program."""
+    is_heavy: bool = False
+    """Whether it starts processes of its own or keeps a core busy. No two of those share a group of `chaos run all`."""
+    has_timing_checks: bool = False
+    """Whether `--strict-timing` makes its checker stricter."""
     not_checked: Sequence[str] = ()
     """The service's other promises that a fault could break, one sentence each. The manual lists them."""
     missed_short_deadline: Callable[[Operation], bool] = lambda operation: False

@@ -6,5 +6,5 @@ or backend stops.
 """
 
 # The edge is Tenfold's HTTP gateway, which runs on every node and forwards requests to backends.
-DEFAULTS = ("load", "edge"), ("faults", "rolling"), ("nodes", 3)
-HIDDEN_OPTIONS = "fencing load"
+DEFAULTS = ("workload", "edge"), ("faults", "rolling"), ("nodes", 3)
+HIDDEN_OPTIONS = "fencing workload"

@@ -168,5 +168,10 @@ class ElasticsearchWorkload(RegisterWorkload):
 
 
 WORKLOAD = WorkloadSpec(
-    ElasticsearchWorkload, check_registers, simulated=False, libraries=["elasticsearch"], guarantees=REGISTER_GUARANTEES
+    ElasticsearchWorkload,
+    check_registers,
+    simulated=False,
+    libraries=["elasticsearch"],
+    guarantees=REGISTER_GUARANTEES,
+    is_heavy=True,
 )

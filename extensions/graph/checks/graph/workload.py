@@ -169,4 +169,4 @@ class GraphWorkload(BankWorkload):
         await self._bank.driver.close()
 
 
-WORKLOAD = WorkloadSpec(GraphWorkload, check_bank, simulated=False, guarantees=BANK_GUARANTEES)
+WORKLOAD = WorkloadSpec(GraphWorkload, check_bank, simulated=False, guarantees=BANK_GUARANTEES, is_heavy=True)

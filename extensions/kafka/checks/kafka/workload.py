@@ -111,4 +111,5 @@ WORKLOAD = WorkloadSpec(
     libraries=["confluent-kafka"],
     guarantees=DELIVERY_GUARANTEES,
     oracle="exactly once",
+    is_heavy=True,
 )

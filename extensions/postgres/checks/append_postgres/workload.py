@@ -14,6 +14,7 @@ from tenfold.chaos.selftest.workloads.generic.list_append import (
     paced,
 )
 from tenfold.extensions.postgres.checks.postgres.workload import ConnectionPool
+from tenfold.extensions.postgres.engine import programs
 
 APPEND = (
     "insert into chaos_lists values (%s, %s) "
@@ -50,4 +51,6 @@ class RowLists(ListStore):
         return lists
 
 
-WORKLOAD = list_append_spec(RowLists, Isolation.SNAPSHOT, "postgres-reads-committed")._replace(needs_postgres=True)
+WORKLOAD = list_append_spec(RowLists, Isolation.SNAPSHOT, "postgres-reads-committed")._replace(
+    find_programs=programs.find
+)

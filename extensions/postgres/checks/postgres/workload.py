@@ -21,6 +21,7 @@ from tenfold.chaos.selftest.checkers.bank import BANK_GUARANTEES, AccountState, 
 from tenfold.chaos.selftest.workloads.generic.bank import DEADLINE_S, BankWorkload
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.extensions.postgres.engine import programs
 
 if TYPE_CHECKING:
     from psycopg import AsyncConnection
@@ -186,4 +187,11 @@ class PostgresWorkload(BankWorkload):
         await self._bank.pool.close()
 
 
-WORKLOAD = WorkloadSpec(PostgresWorkload, check_bank, simulated=False, needs_postgres=True, guarantees=BANK_GUARANTEES)
+WORKLOAD = WorkloadSpec(
+    PostgresWorkload,
+    check_bank,
+    simulated=False,
+    find_programs=programs.find,
+    guarantees=BANK_GUARANTEES,
+    is_heavy=True,
+)

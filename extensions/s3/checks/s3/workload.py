@@ -55,4 +55,5 @@ WORKLOAD = WorkloadSpec(
     guarantees=(*REGISTER_GUARANTEES, *HOUSEKEEPING),
     final_checks=[INTACT_FILES],
     observers=[watching_files],
+    is_heavy=True,
 )

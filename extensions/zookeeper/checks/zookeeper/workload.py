@@ -31,4 +31,6 @@ WORKLOAD = WorkloadSpec(
     simulated=False,
     libraries=["kazoo"],
     guarantees=GUARANTEES,
+    is_heavy=True,
+    has_timing_checks=True,
 )

@@ -67,7 +67,7 @@ def spy_on(method, full_name, called):
 
 
 def test_the_bare_run_has_the_journeys_of_all_services():
-    assert set(services_of(BARE_RUN["load"].split(","))) == set(SERVICES)
+    assert set(services_of(BARE_RUN["workload"].split(","))) == set(SERVICES)
     assert suits_journeys(Options(nodes=BARE_RUN["nodes"]))
 
 

@@ -107,4 +107,5 @@ WORKLOAD = WorkloadSpec(
     canary=RedisLine,
     libraries=["redis", "rq", "celery"],
     guarantees=GUARANTEES,
+    is_heavy=True,
 )
