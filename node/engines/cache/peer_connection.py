@@ -18,7 +18,7 @@ from tenfold.node.engines.cache.engine import CacheEngine
 from tenfold.node.engines.cache.reply import Context, PendingReply, Reply
 from tenfold.node.engines.cache.sharding.link import SET_CONTEXT
 from tenfold.node.engines.cache.sharding.memcached_reads import READ, answer_read
-from tenfold.node.engines.cache.wire import pack_in_pieces, write_pieces
+from tenfold.node.engines.cache.wire import END_OF_INPUT, PAUSE, pack_in_pieces, write_pieces
 
 LOCK_TOKENS_MAX = 1000
 """The locks of this many recent tokens are released when the link breaks. Older locks expire by themselves.
@@ -59,31 +59,35 @@ class PeerConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         """Execute the commands that are complete, and answer them in one array."""
         self._reader.feed(data)
-        engine = self._engine
+        self._engine.executor.begin_turn()
+        router = self._engine.router
         replies: list[Reply] = []
-        engine.executor.turn += 1  # A new turn makes the engine discard its cached routes to the shards' leaders.
-        # `serve_pipeline` runs the simple commands itself. It returns the first other command, or None if the replies
-        # so far must be sent first, or False if no complete command is left.
-        while (
-            args := engine.router.serve_pipeline(self._context, self._reader.gets, replies, forwarded=True)
-        ) is not False:
-            if args is None:  # Continue with the buffered commands in the next iteration of the event loop.
+        while True:
+            unserved = router.serve_pipeline(self._context, self._reader.gets, replies, forwarded=True)
+            if unserved is END_OF_INPUT:
+                break
+            if unserved is PAUSE:  # Continue with the buffered commands in the next iteration of the event loop.
                 asyncio.get_running_loop().call_soon(self.data_received, b"")
                 break
-            if args[0] == SET_CONTEXT:  # Names the client that the following commands run for. It has no reply.
-                self._context = Context.decode(args[1])
-                self._lock_tokens[self._context.lock_token] = None
-            elif args[0] == READ:  # A read of Memcached items.
-                replies.append(answer_read(engine, args[1]))
-            elif args[0] == REQUEST:  # A request for a durable database whose shard this node should lead.
-                handling = engine.durable.handle(self._context, args[1], self._transport.is_closing)
-                replies.append(engine.env.start_reply(handling))
-            else:
-                replies.append(engine.router.serve(self._context, args, forwarded=True))
+            self._serve_on_slow_path(unserved, replies)
         if replies and not self._transport.is_closing():
             self._answer(replies)
         while len(self._lock_tokens) > LOCK_TOKENS_MAX:  # Forget the oldest tokens.
             del self._lock_tokens[next(iter(self._lock_tokens))]
+
+    def _serve_on_slow_path(self, args: list[bytes], replies: list[Reply]) -> None:
+        """Start a command that the router's fast path has handed back, and append its reply if it has one."""
+        engine = self._engine
+        if args[0] == SET_CONTEXT:  # Names the client that the following commands run for.
+            self._context = Context.decode(args[1])
+            self._lock_tokens[self._context.lock_token] = None
+        elif args[0] == READ:  # A read of Memcached items.
+            replies.append(answer_read(engine, args[1]))
+        elif args[0] == REQUEST:  # A request for a durable database whose shard this node should lead.
+            handling = engine.durable.handle(self._context, args[1], self._transport.is_closing)
+            replies.append(engine.env.start_reply(handling))
+        else:
+            replies.append(engine.router.serve(self._context, args, forwarded=True))
 
     def _answer(self, replies: list[Reply]) -> None:
         """Send replies as one array, with a placeholder for each pending one.

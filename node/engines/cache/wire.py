@@ -6,7 +6,7 @@ A *word* is one string of a command. A *piece* is a part of the encoded output.
 from __future__ import annotations
 
 import asyncio
-from typing import Any
+from typing import Any, Final
 
 from tenfold.client.cache import pack
 from tenfold.cluster.limits import MIB
@@ -21,6 +21,10 @@ ONLY_BYTES = frozenset((bytes,))
 ParsedRequest = Any
 """What the hiredis parser returns: a list of bytes for a valid command, False if no request is complete, and any
 other RESP value if the client sent one. The hot path validates it as late as possible, so it cannot be narrowed."""
+END_OF_INPUT: Final = False
+"""In place of a request: no complete one is left. This is the value that the hiredis parser returns."""
+PAUSE: Final = None
+"""In place of a request: the last reply should arrive or be sent before further requests are served."""
 
 
 def pack_in_pieces(words: list[bytes]) -> list[bytes]:

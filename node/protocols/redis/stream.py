@@ -28,7 +28,14 @@ from hiredis import Reader
 from tenfold.cluster.limits import KIB, MIB
 from tenfold.node.engines.cache.engine import CacheEngine
 from tenfold.node.engines.cache.reply import OUTCOME_UNKNOWN, Context, PendingReply, Reply, TaskReply
-from tenfold.node.engines.cache.wire import ONLY_BYTES, UNSENT_BYTES_MAX, ParsedRequest, write_pieces
+from tenfold.node.engines.cache.wire import (
+    END_OF_INPUT,
+    ONLY_BYTES,
+    PAUSE,
+    UNSENT_BYTES_MAX,
+    ParsedRequest,
+    write_pieces,
+)
 from tenfold.node.faults.hook import RequestHook
 from tenfold.node.metrics.requests import OTHER_OPERATION
 from tenfold.node.protocols.redis.framing import Framer, HttpInput, InvalidInput
@@ -241,7 +248,7 @@ class RespStream(asyncio.Protocol):
         """
         replies = self.replies
         engine = self.engine
-        engine.executor.turn += 1  # Tells the engine that time has passed, so that it does not reuse its cached routes.
+        engine.executor.begin_turn()
         unsent_bytes = 0
         if self.tally.wants_sample:
             self.begin_sample()
@@ -259,7 +266,7 @@ class RespStream(asyncio.Protocol):
                 if served := len(self.uncounted) - served_before:
                     self.command_count += served
                     self.last_command = (self.uncounted[-1].encode(),)
-            if args is False:
+            if args is END_OF_INPUT:
                 self._input_error = self._framer.error
                 break
             if args and (reply := self._handler.handle_command(args)) is not None:  # Redis ignores an empty array.
@@ -271,7 +278,7 @@ class RespStream(asyncio.Protocol):
             latest = replies[-1]
             if isinstance(latest, bytes):
                 unsent_bytes += len(latest)
-                if args is None or unsent_bytes > UNSENT_BYTES_MAX:
+                if args is PAUSE or unsent_bytes > UNSENT_BYTES_MAX:
                     self.flush()
                     if not self.write_paused:  # Otherwise `resume_writing` continues.
                         self._yield_to_others()

@@ -18,6 +18,7 @@ from tenfold.node.engines.cache.engine import CacheEngine
 from tenfold.node.engines.cache.memory.memcached import VALUE_BYTES_MAX
 from tenfold.node.engines.cache.reply import PendingReply, Reply
 from tenfold.node.engines.cache.sharding.memcached import CONTEXT
+from tenfold.node.engines.cache.wire import END_OF_INPUT, PAUSE
 
 SET_LINE = re.compile(rb"set ([^ \r\n]{1,%d}) (\d{1,9}) (\d{1,10}) (\d{1,7})\r\n" % KEY_BYTES_MAX)
 """The key, the flags, the exptime and the length. Flags and exptimes with so few digits are always valid."""
@@ -71,14 +72,14 @@ class BatchedSets:
     def _run(self, commands: list[list[bytes]]) -> list[Reply]:
         """Give all commands to the engine, and return their replies in order. Some may still be pending."""
         engine = self._engine
-        engine.executor.turn += 1  # Invalidates the routes that the engine has cached for its previous client.
+        engine.executor.begin_turn()
         replies: list[Reply] = []
-        next_command = iter([*commands, False]).__next__  # False marks the end of a pipeline.
+        next_command = iter([*commands, END_OF_INPUT]).__next__
         while True:
             outcome = engine.router.serve_pipeline(CONTEXT, next_command, replies)
-            if outcome is False:  # The engine has reached that end.
+            if outcome is END_OF_INPUT:
                 return replies
-            if outcome is None:  # The engine has paused before the end.
+            if outcome is PAUSE:
                 continue
             replies.append(engine.router.serve(CONTEXT, outcome))  # A command that the engine's fast path cannot serve.
 

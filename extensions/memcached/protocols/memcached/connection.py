@@ -313,7 +313,7 @@ class Connection(asyncio.Protocol):
 
         A command that the engine's fast path refuses is started on its general path, and is the last of this turn.
         """
-        self._engine.executor.turn += 1  # Invalidates the routes that the engine has cached for its previous client.
+        self._engine.executor.begin_turn()
         self._needs_input = False
         refused_command = self._engine.router.serve_pipeline(CONTEXT, self._next_command, self._replies)
         if refused_command:

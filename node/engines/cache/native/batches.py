@@ -167,7 +167,7 @@ class BatchExecutor:
 
     def _read_locally(self, batch: Batch, state: ShardState) -> list[Reply]:
         executor = self._engine.executor
-        executor.turn += 1  # No other request may share a pending reply with this one.
+        executor.begin_turn()  # No other request may share a pending reply with this one.
         space = state.space(batch.db)
         context = Context(db=batch.db)
         replies: list[Reply] = []

@@ -86,15 +86,16 @@ class LocalExecutor:
         self._handover = handover
         self._leases = leases
         self.turn = 0
-        """Incremented whenever the node starts to serve another client, or the same one after a pause.
-
-        What is cached for one client, such as the routes to shards, is valid only while this stays the same.
-        """
+        """What is cached for one client, such as the routes to shards, is valid only while this stays the same."""
         self.scripts = ScriptRunner(self._env.monotonic)
         self.shard_scan_lock = asyncio.Lock()
         """Admits one operation on a whole shard per iteration of the event loop."""
         self.abandoned_tokens: set[bytes] = set()
         """The lock tokens of nodes whose link has just broken. No lock is granted to them."""
+
+    def begin_turn(self) -> None:
+        """Note that the node starts to serve another client, or the same one after a pause."""
+        self.turn += 1
 
     def run_locally(
         self,

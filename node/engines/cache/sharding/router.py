@@ -44,7 +44,7 @@ from tenfold.node.engines.cache.sharding.link import PeerLink
 from tenfold.node.engines.cache.sharding.links import Links
 from tenfold.node.engines.cache.sharding.routed_command import RoutedCommand
 from tenfold.node.engines.cache.sharding.shard_state import ShardState
-from tenfold.node.engines.cache.wire import ONLY_BYTES, UNSENT_BYTES_MAX, ParsedRequest
+from tenfold.node.engines.cache.wire import END_OF_INPUT, ONLY_BYTES, PAUSE, UNSENT_BYTES_MAX, ParsedRequest
 
 GET = TABLE[b"GET"]
 SET = TABLE[b"SET"]
@@ -110,7 +110,7 @@ class Router:
 
     async def execute(self, context: Context, args: list[bytes], *, forwarded: bool = False) -> bytes:
         """Run a command and return its encoded reply. Raises ConnectionError if the outcome is unknown."""
-        self._executor.turn += 1
+        self._executor.begin_turn()
         return await wait_for_reply(self.serve(context, args, forwarded=forwarded))
 
     async def query(self, context: Context, args: list[bytes]) -> Result:
@@ -127,7 +127,7 @@ class Router:
         """
         if retry_of is None:
             replies: list[Reply] = []
-            next_request = iter((args, False)).__next__  # A pipeline of one command. False marks its end.
+            next_request = iter((args, END_OF_INPUT)).__next__  # A pipeline of one command.
             unserved = self.serve_pipeline(context, next_request, replies, forwarded=forwarded)
             needs_slow_path = unserved is args  # The fast path hands back a request that it cannot serve.
             if not needs_slow_path:
@@ -159,13 +159,13 @@ class Router:
     ) -> ParsedRequest:
         """Serve consecutive single-key commands of one client, and append their replies to `replies`.
 
-        `next_request` returns the client's next request, or False if there is none. `forwarded` is as in `serve`. The
+        `next_request` returns the client's next request, or END_OF_INPUT. `forwarded` is as in `serve`. The
         names of the commands that were served are appended to `served`.
 
         Returns one of:
         - the first request that the fast path cannot serve, which the caller must handle;
-        - False if there are no more requests;
-        - None if the last reply should arrive or be sent before more are served. This is also the case after a
+        - END_OF_INPUT if there are no more requests;
+        - PAUSE if the last reply should arrive or be sent before more are served. This is also the case after a
           forwarded read once there are `read_ahead` replies, because their sizes are not known in advance.
         """
         if self._routes_turn != self._executor.turn:
@@ -202,7 +202,7 @@ class Router:
         routes = self._routes
         shard_count = self._env.shard_count
         unsent_bytes = 0
-        while (args := next_request()) is not False:
+        while (args := next_request()) is not END_OF_INPUT:
             try:
                 command = commands.get(args[0])
                 key = args[1]
@@ -230,7 +230,7 @@ class Router:
             if route is None:  # It is not cached in this turn, and may have changed.
                 route = self._look_up_route(shard)
                 if self._delay_if_rerouted(shard, route, context, args, replies):
-                    return None
+                    return PAUSE
             if isinstance(route, ShardState):
                 reply = self._serve_here(route, db, key, context, command, args, batches)
                 if isinstance(reply, bytes):
@@ -246,8 +246,8 @@ class Router:
                 return args
             replies.append(reply)
             if must_pause:
-                return None
-        return False
+                return PAUSE
+        return END_OF_INPUT
 
     def _serve_here(
         self,
@@ -543,7 +543,7 @@ class Router:
     async def _retry_parked(self, shard: int, wait: ShardWait) -> None:
         """Wait for a shard, and serve its parked commands again in order. Overdue ones fail."""
         await wait(shard)
-        self._executor.turn += 1
+        self._executor.begin_turn()
         for routed in self._parked.pop(shard):
             if self._env.monotonic() > routed.deadline_s:
                 routed.set_reply(b"-CLUSTERDOWN nobody leads the key's shard\r\n")

@@ -412,7 +412,7 @@ async def test_a_command_does_not_overtake_one_sent_to_the_former_leader():
             pass
         start_transfer(old.shards.replicas[1], {third})
         await world.until(lambda: engine.leaders.leader(1) == third, "another leads, and the engine knows")
-        engine.executor.turn += 1
+        engine.executor.begin_turn()
         engine.router.serve_pipeline(Context(), iter(([b"SET", b"key", b"2"], False)).__next__, replies)
         assert await world.client(third).get("key") == b"1" and not any(pending.reply for pending in replies)
         engine.links.by_node[old.config.node].transport.resume_reading()
