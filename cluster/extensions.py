@@ -49,6 +49,8 @@ class Manifest(NamedTuple):
     commands: Mapping[str, str] = MappingProxyType({})
     """Commands outside its own group, such as `chaos test`, and the module of the extension whose `app` has each."""
     core_workloads: Mapping[str, str] = MappingProxyType({})
+    separate_workloads: Sequence[str] = ()
+    """Its workloads that `all` leaves out, so that the seeds and the groups of `all` stay those of earlier releases."""
     old_modules: Mapping[str, str] = MappingProxyType({})
 
     @property
@@ -177,6 +179,12 @@ def commands_in(group: str) -> Mapping[str, str]:
 def extension_paths(pattern: str) -> list[Path]:
     """Return the paths in all extensions' folders that match a glob pattern, such as `checks/**/bugs.py`."""
     return [path for manifest in manifests().values() for path in sorted(manifest.folder.glob(pattern))]
+
+
+def modules_of_extensions(module: str) -> Mapping[str, str]:
+    """Return the importable name of a module such as `checks/faults`, by the service of each extension that has it."""
+    paths = {manifest.engine or name: manifest.folder / f"{module}.py" for name, manifest in manifests().items()}
+    return {name: module_name(path) for name, path in sorted(paths.items()) if path.exists()}
 
 
 def module_name(path: Path) -> str:

@@ -1,4 +1,4 @@
-"""All faults and their steps, found by searching the modules in `faults/`.
+"""All faults and their steps, found by searching the modules in `faults/` and each extension's `checks/faults.py`.
 
 The keys are standard names. Histories and `--json` store some under their released names, such as `cut` for
 `partition`. `cluster/renamed.py` translates those, and the functions here accept both.
@@ -15,6 +15,7 @@ from tenfold.chaos.nemesis import faults
 from tenfold.chaos.nemesis.effects import Effect, Step
 from tenfold.chaos.nemesis.fault import Fault, NodeFault
 from tenfold.chaos.nemesis.faults.clients import CLIENT_FAULT_MEANINGS
+from tenfold.cluster import extensions
 from tenfold.cluster.faults.kinds import ENDPOINT_KINDS, Kind
 from tenfold.cluster.renamed import standard_fault_name
 
@@ -24,8 +25,9 @@ RELEASED_ORDER = ("kill", "pause", "partition", "clock", "disk-full", "latency",
 
 def _find_faults() -> dict[str, type[Fault]]:
     by_name: dict[str, type[Fault]] = {}
-    for module in pkgutil.iter_modules(faults.__path__, f"{faults.__name__}."):
-        for member in vars(importlib.import_module(module.name)).values():
+    own_modules = (module.name for module in pkgutil.iter_modules(faults.__path__, f"{faults.__name__}."))
+    for module in (*own_modules, *extensions.modules_of_extensions("checks/faults").values()):
+        for member in vars(importlib.import_module(module)).values():
             if isinstance(member, type) and issubclass(member, Fault) and "name" in vars(member):
                 first = by_name.setdefault(member.name, member)
                 assert first is member, f"{first.__name__} and {member.__name__} are both called {member.name}"

@@ -20,11 +20,15 @@ from tenfold.cluster.errors import invalid
 from tenfold.cluster.faults.commands import RUN, describe_other_commands
 from tenfold.cluster.renamed import standard_fault_name, stored_fault_name
 from tenfold.cluster.ring.zones import ZONES_MIN
-from tenfold.cluster.service_names import respell
+from tenfold.cluster.service_names import respell, spellings_of
 from tenfold.cluster.topology import Topology
 
-_SERVICE_ALIASES = {"redis": "redis (or cache)", "postgres": "postgres (or sql)"}
-WORKLOAD_NAMES = ", ".join(_SERVICE_ALIASES.get(name, name) for name in workloads_with("workload"))
+
+def _list_workloads() -> str:
+    """Name each workload, and also its service or its preset if that is spelled differently."""
+    services = {*workloads_with("service"), *workloads_with("experiment")}
+    aliases = {other: service for service in services for other in spellings_of(service)[1:]}
+    return ", ".join(f"{name} (or {aliases[name]})" if name in aliases else name for name in workloads_with("workload"))
 
 
 def _list_faults(*, in_rounds: bool) -> str:
@@ -43,7 +47,7 @@ Workloads = Annotated[
     typer.Option(
         "--workload",
         metavar="NAMES",
-        help=f"Run your own workload file, FILE.py, or these comma-separated workloads: {WORKLOAD_NAMES}.",
+        help=f"Run your own workload file, FILE.py, or these comma-separated workloads: {_list_workloads()}.",
     ),
 ]
 Faults = Annotated[

@@ -143,8 +143,8 @@ CLUSTER_PRESETS = (
 
         Nodes are killed, paused, partitioned and slowed down, their disks fill up and their clocks jump. Then all of
         them are killed at once, and lose power. The workloads run in small groups, each for --duration, so that the
-        host is not overloaded. This takes about 30 minutes. Only `connected` is left out.
-        """,
+        host is not overloaded. This takes about 30 minutes."""
+        + "".join(f" `{name}` is left out." for name in SEPARATE_WORKLOADS),
         defaults=(
             ("workload", ALL_SERVICES),
             ("faults", ALL_INFRASTRUCTURE_FAULTS),

@@ -1,7 +1,7 @@
 """The catalogue of all planted bugs, by name.
 
 A planted bug is a deliberate mistake that is patched into the production code, to check that the harness detects it.
-Each module in this package lists its bugs in `BUGS`, and so does the `bugs.py` in the folder of a service.
+Each module in this package lists its bugs in `BUGS`, and so does the `bugs.py` in the folder of a workload.
 """
 
 from __future__ import annotations
@@ -40,8 +40,10 @@ MODULES = (
     transactions,
     isolation,
 )
-"""The modules that define bugs, in the order in which `tenfold sim bugs` searches for them."""
-ALL_BUGS: MappingProxyType[str, Bug] = MappingProxyType({bug.name: bug for module in MODULES for bug in module.BUGS})
+"""The modules that define bugs."""
+_IN_ORDER = sorted((bug for module in MODULES for bug in module.BUGS), key=lambda bug: bug.rank)
+"""`tenfold sim bugs` searches for them in this order."""
+ALL_BUGS: MappingProxyType[str, Bug] = MappingProxyType({bug.name: bug for bug in _IN_ORDER})
 """The bugs that `chaos run --bug` accepts."""
 CATALOGUE = MappingProxyType({name: bug for name, bug in ALL_BUGS.items() if not bug.needs_processes})
 """Those that the simulator must find."""

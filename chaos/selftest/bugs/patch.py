@@ -15,7 +15,8 @@ import inspect
 import pkgutil
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
-from typing import NamedTuple
+from functools import partial
+from typing import Any, NamedTuple
 
 from tenfold.cluster.raft import core
 
@@ -44,6 +45,7 @@ class Bug(NamedTuple):
         workload: The workload that exposes the bug.
         found_by: The guarantee whose scenarios or generated sequences expose it, in place of a workload.
         needs_processes: Why only `chaos run --bug` can expose it, as a sentence. It is empty if the simulator can.
+        rank: The catalogue lists a higher rank later. Within a rank, it follows the order of the modules.
     """
 
     name: str
@@ -54,10 +56,11 @@ class Bug(NamedTuple):
     workload: str = "kv"
     found_by: str = ""
     needs_processes: str = ""
+    rank: int = 0
 
 
 def plant(
-    owner: object, name: str, *extra_patches: Patch, **hints: str
+    owner: object, name: str, *extra_patches: Patch, **hints: Any
 ) -> Callable[[Callable[..., object] | Bug], Bug]:
     """Return a decorator that turns a function into a bug that replaces `owner.name`.
 
@@ -81,6 +84,9 @@ def plant(
         return Bug(target.__name__.replace("_", "-"), description, patches, **hints)
 
     return decorate
+
+
+plant_in_processes = partial(plant, needs_processes="The simulator has no workload for the transactions of this API.")
 
 
 def _patch_for(owner: object, name: str, function: Callable[..., object]) -> Patch:

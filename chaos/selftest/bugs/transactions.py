@@ -11,18 +11,14 @@ The `Coordinator` runs in the client.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Awaitable, Sequence
 
 from tenfold.chaos.selftest.bugs.patch import Patch, collect_bugs, plant
 from tenfold.client.txn.coordinator import Coordinator
 from tenfold.client.txn.requests import QueryOutcome, parse_answer
-from tenfold.extensions.items.client import Items
 from tenfold.node.engines.two_phase_commit.participant import Participant
-from tenfold.proto.gen.items_pb2 import ItemAnswer
 from tenfold.proto.gen.txn_pb2 import Intent, Txn, TxnOp, TxnQuery, TxnResult
 
-ORIGINAL_READ = Items.read
 ORIGINAL_COMMIT = Participant._commit
 ORIGINAL_PREPARE = Participant._prepare
 ORIGINAL_RESOLVE_INTENT = Participant._resolve_intent
@@ -132,18 +128,6 @@ def shards_are_taken_in_any_order(
     positions = ORIGINAL_GROUP_BY_SHARD(coordinator, ops, fixed_shard)
     shards_in_op_order = dict.fromkeys(fixed_shard or coordinator.shard_of(op.key) for op in ops)
     return {shard: positions[shard] for shard in shards_in_op_order}
-
-
-@plant(Items, "read", workload="bank")
-async def single_reads_are_torn(items: Items, *queries: TxnOp, deadline_s: float | None = None) -> list[ItemAnswer]:
-    """A read of one item combines the attributes of two of its versions."""
-    answers = await ORIGINAL_READ(items, *queries, deadline_s=deadline_s)
-    if len(queries) == 1:
-        (later,) = await ORIGINAL_READ(items, *queries, deadline_s=deadline_s)
-        for old, new in zip(answers[0].items, later.items, strict=False):
-            last_name, last_value = json.loads(new.document).popitem()
-            old.document = json.dumps(json.loads(old.document) | {last_name: last_value}).encode()
-    return answers
 
 
 BUGS = collect_bugs(vars())

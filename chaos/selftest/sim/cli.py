@@ -94,8 +94,8 @@ Faults = Annotated[
 Workload = Annotated[
     str,
     typer.Option(
-        help="Run your own workload file, FILE.py, or these comma-separated workloads: kv, append, bank, blob, cache, "
-        "items, kafka, lock, queue, search, sql, stream or all. The workload connected runs alone, and is not in all."
+        help="Run your own workload file, FILE.py, or these comma-separated workloads: kv, lock, queue, stream, blob, "
+        "cache, an extension's, or all. `tenfold docs simulator` lists them."
     ),
 ]
 Nodes = Annotated[
@@ -158,8 +158,8 @@ def run(
 
     The simulation runs in one process and in simulated time. The same seed always gives the same run.
 
-    The workload of a core service is followed by its scenarios and generated sequences, and the command prints the
-    guarantees of that service.
+    The workload of a core service is followed by its scenarios and generated sequences. The command prints the
+    guarantees of each workload.
 
     With a workload file, the command stops at the first failing seed, shrinks it, and prints how to replay it. Without
     --seed, --seeds, --for or --page, it searches for about a minute, with faults that outlast the file's timeouts.

@@ -27,8 +27,8 @@ if TYPE_CHECKING:
 DEFAULT_WORKLOAD = "kv"
 """The default workload. It creates the clients of a simulated cluster and checks histories that name no workload."""
 LOCK_WORKLOAD = "lock"
-SEPARATE_WORKLOADS = ("connected",)
-"""`all` leaves them out, so that its seeds and its groups stay those of earlier releases."""
+SEPARATE_WORKLOADS = tuple(name for manifest in extensions.manifests().values() for name in manifest.separate_workloads)
+"""`all` leaves them out."""
 
 FILE_CLIENTS = 4
 FILE_FAULTS = "kill,pause,partition,kill:client,pause:client,partition:client"

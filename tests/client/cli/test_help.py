@@ -7,7 +7,7 @@ import pytest
 
 from docs.generate import __main__ as generator
 from tenfold import LocalCluster, SyncLocalCluster, compose
-from tenfold.chaos.selftest.sim.workloads.combined import all_workloads
+from tenfold.chaos.selftest.service import CORE_SERVICES
 from tenfold.client.cache import Cache, SyncCache
 from tenfold.client.cli.output import run_app
 from tenfold.client.lock.held import Held
@@ -63,9 +63,9 @@ def test_chaos_run_shows_its_presets_and_options(capsys):
     assert "rolling" in help_text and "--workload" in help_text and "--load" not in help_text
 
 
-def test_the_help_names_every_workload_of_the_simulator():
+def test_the_help_names_the_core_workloads_of_the_simulator():
     (option,) = (parameter for parameter in COMMANDS["tenfold sim run"].params if parameter.name == "workload")
-    assert {*all_workloads(), "all"} <= set(re.findall(r"\w+", option.help))
+    assert {*CORE_SERVICES, "all"} <= set(re.findall(r"\w+", option.help))
 
 
 OLD_OPTIONS = {

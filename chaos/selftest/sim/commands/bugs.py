@@ -169,15 +169,24 @@ def _print_findings(output: Output, findings: Sequence[Finding], *, is_recorded:
 
 
 def select_bugs(only: str) -> list[Bug]:
-    """Return the bugs named in `only`, or all if it is empty, in catalogue order. Raises InvalidArgument."""
+    """Return the bugs named in `only`, or all if it is empty, in catalogue order. Raises InvalidArgument.
+
+    All does not include a bug in the core that only the workload of an absent extension exposes.
+    """
     from tenfold.chaos.selftest.bugs.catalogue import CATALOGUE
+    from tenfold.chaos.selftest.workloads.registry import workloads_with
 
     names = [name for name in only.split(",") if name]
     if unknown := [name for name in names if name not in CATALOGUE]:
         raise invalid("only", f"{unknown[0]!r} is not one of {', '.join(CATALOGUE)}")
     if only and not names:
         raise invalid("only", f"the list is empty; choose from {', '.join(CATALOGUE)}")
-    return [bug for bug in CATALOGUE.values() if not names or bug.name in names]
+    if names:
+        return [bug for bug in CATALOGUE.values() if bug.name in names]
+    workloads = {"", *workloads_with("workload"), *workloads_with("simulation")}
+    if omitted := [bug.name for bug in CATALOGUE.values() if bug.workload not in workloads]:
+        note(f"these bugs are left out, because their workloads are not installed: {', '.join(omitted)}")
+    return [bug for bug in CATALOGUE.values() if bug.name not in omitted]
 
 
 class Baseline:

@@ -2,6 +2,8 @@
 
 A sidecar stays *dormant* until some client first uses its service, so a file pays only for what it uses. Unlike in the
 built-in workloads, the services have their production periods and sizes.
+
+An extension defines `create_sidecar` in `checks/sidecar.py`. Otherwise a simulated file may not use its client.
 """
 
 from __future__ import annotations
@@ -9,12 +11,14 @@ from __future__ import annotations
 import asyncio
 import random
 import time
-from collections.abc import Callable, Iterable, Iterator
-from functools import cached_property, partial
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import cache, cached_property, partial
+from importlib import import_module
 from types import MappingProxyType, SimpleNamespace
 from typing import Any, NoReturn, cast
 
 from tenfold.chaos.selftest.bugs.patch import Patch
+from tenfold.chaos.selftest.service import CORE_SERVICES
 from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.host import Host
 from tenfold.chaos.selftest.sim.runtime.channel import SimChannel
@@ -26,11 +30,11 @@ from tenfold.chaos.selftest.sim.workloads.sidecar import Sidecar
 from tenfold.client.blob.bodies import Bodies
 from tenfold.client.client import Client
 from tenfold.client.stream import events, producer, window_worker, windowed
+from tenfold.cluster import extensions
 from tenfold.cluster.formats.chunks import fragment_count
 from tenfold.cluster.formats.key_ring import KEY_BYTES
 from tenfold.cluster.local import master_keys
 from tenfold.cluster.ports import Clock, Spawn
-from tenfold.extensions.items.engine.background import ItemTasks
 from tenfold.node.app import Node
 from tenfold.node.engines.background import BackgroundTasks
 from tenfold.node.engines.cache import engine as cache_engine
@@ -51,7 +55,7 @@ SINGLE_NODE_MAINTENANCE_S = 1.0
 """Without peers, the cache's maintenance only frees memory. At its usual interval it would dominate an idle run."""
 
 
-class _TasksSidecar(Sidecar):
+class TasksSidecar(Sidecar):
     """Runs the background tasks of an engine, which delete what has expired."""
 
     def __init__(self, service: str, tasks_class: type[BackgroundTasks], cluster: SimCluster, host: Host) -> None:
@@ -72,6 +76,19 @@ class _RecoverySidecar(Sidecar):
     async def run(self) -> None:
         self.cluster.background_writers.append(asyncio.current_task())
         await recovery.sweep(self.node, self.client)
+
+
+@cache
+def _sidecars() -> Mapping[str, Callable[[SimCluster, Host], Sidecar]]:
+    """Return what creates each sidecar, by the attribute of the client that needs it."""
+    modules = extensions.modules_of_extensions("checks/sidecar")
+    return {
+        "blob": BlobSidecar,
+        "cache": CacheSidecar,
+        "queue": partial(TasksSidecar, "queue", QueueTasks),
+        "txn": _RecoverySidecar,
+        **{name: import_module(module).create_sidecar for name, module in modules.items()},
+    }
 
 
 class _OnDemand:
@@ -107,13 +124,7 @@ class FileServices:
 
     def __init__(self, cluster: SimCluster) -> None:
         self.cluster = cluster
-        self._by_attribute = {
-            "blob": _OnDemand(cluster, BlobSidecar),
-            "cache": _OnDemand(cluster, CacheSidecar),
-            "items": _OnDemand(cluster, partial(_TasksSidecar, "items", ItemTasks)),
-            "queue": _OnDemand(cluster, partial(_TasksSidecar, "queue", QueueTasks)),
-            "txn": _OnDemand(cluster, _RecoverySidecar),
-        }
+        self._by_attribute = {name: _OnDemand(cluster, create) for name, create in sorted(_sidecars().items())}
 
     def start(self, services: Iterable[str]) -> None:
         """Run these sidecars from the start, for clients that `create_client` has not made."""
@@ -140,8 +151,8 @@ class FileServices:
         """Return a client that the caller has yet to start."""
         network = self.cluster.network
         dial = partial(SimChannel, network)
-        client = _SimulatedClient(list(network.names), zone=zone, dial=dial, clock=clock, random=rng)
-        client.sidecars = self._by_attribute
+        client: Client = _client_class()(list(network.names), zone=zone, dial=dial, clock=clock, random=rng)
+        vars(client)["sidecars"] = self._by_attribute
         client._context.remote_variables = lambda: VARIABLES
         return client
 
@@ -150,25 +161,22 @@ def _refused_service(name: str) -> Any:
     def refuse(client: Client) -> NoReturn:
         sandbox = SANDBOX.get()
         assert sandbox is not None
-        sandbox.refuse(f"`client.{name}`, only kv, lock, queue, stream, blob, cache and items")
+        *others, last = (*CORE_SERVICES, *extensions.modules_of_extensions("checks/sidecar"))
+        sandbox.refuse(f"`client.{name}`, only {', '.join(others)} and {last}")
 
     return property(refuse)
 
 
 def _service_with_sidecars(name: str) -> Any:
-    def create(client: _SimulatedClient) -> object:
+    def create(client: Any) -> object:
         client.sidecars[name].start()
-        return getattr(super(_SimulatedClient, client), name)
+        return getattr(super(_client_class(), client), name)
 
     return cached_property(create)
 
 
-class _SimulatedClient(Client):
-    sidecars: dict[str, _OnDemand]
-    blob = _service_with_sidecars("blob")
-    cache = _service_with_sidecars("cache")
-    items = _service_with_sidecars("items")
-    queue = _service_with_sidecars("queue")
-    txn = _service_with_sidecars("txn")
-    edge = _refused_service("edge")
-    search = _refused_service("search")
+@cache
+def _client_class() -> Any:
+    """Return a subclass of `Client` whose instances have the `_OnDemand` of each service in `sidecars`."""
+    refused = {name: _refused_service(name) for name in extensions.modules_of_extensions("client/__init__")}
+    return type("_SimulatedClient", (Client,), refused | {name: _service_with_sidecars(name) for name in _sidecars()})

@@ -1,20 +1,22 @@
-"""Says which objects a call of the client reads and writes: keys, locks, messages, records, blobs and items.
+"""Says which objects a call of the client reads and writes: keys, locks, messages, records and blobs.
 
 A story uses that to find the requests that belong together, and the TTLs that ran out. Each service has one function.
 It is asked when a call starts, with the result `PENDING`, and again with the result. In doubt, a call writes.
+An extension defines its `SERVICE` in `checks/accesses.py`. Otherwise its calls are not recorded.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any
+from collections.abc import Callable, Iterator, Mapping
+from functools import cache
+from importlib import import_module
+from typing import Any, NamedTuple
 from zlib import crc32
 
 from tenfold.chaos.selftest.history import Access
+from tenfold.cluster import extensions
 
 PENDING: Any = object()
-SCHEMAS = "schema cache"
-"""The calls of a table have the client's cache of schemas as a further argument of this name."""
 ACCESSES_MAX = 100
 NAME_CHARACTERS_MAX = 200
 READING_COMMANDS = frozenset(
@@ -25,11 +27,20 @@ READING_COMMANDS = frozenset(
 Arguments = Mapping[str, Any]
 
 
+class RecordedService(NamedTuple):
+    find_accesses: Callable[[str, Arguments, Any], Iterator[Access]]
+    """Takes the name of a method, its arguments and its result."""
+    transaction_argument: str = ""
+    """A call within a transaction belongs to this service if it has an argument of this name."""
+    arguments_of_handle: Callable[[object], Arguments] = lambda handle: {}
+    """Returns further arguments for the calls of any handle. See `interception.py`."""
+
+
 def find_accesses(name: str, arguments: Arguments, result: Any = PENDING) -> list[Access]:
     """Return the accesses of the call `name`, such as `kv.put`. Invalid arguments, which it will refuse, give none."""
     service, *_, method = name.split(".")
     try:
-        accesses = list(SERVICES[service](method, arguments, result))
+        accesses = list(recorded_services()[service].find_accesses(method, arguments, result))
     except (AttributeError, LookupError, TypeError, ValueError, OverflowError):
         return []
     if rest := accesses[ACCESSES_MAX:]:
@@ -37,7 +48,7 @@ def find_accesses(name: str, arguments: Arguments, result: Any = PENDING) -> lis
     return accesses
 
 
-def _text(name: object) -> str:
+def show_name(name: object) -> str:
     data = name if isinstance(name, bytes) else str("" if name is None else name).encode(errors="backslashreplace")
     suffix = f"…{crc32(data):x}" if len(data) > NAME_CHARACTERS_MAX else ""
     return data[:NAME_CHARACTERS_MAX].decode(errors="backslashreplace") + suffix
@@ -57,16 +68,18 @@ def _is_found(result: object) -> bool | None:
 
 
 def _of_keys(method: str, arguments: Arguments, result: Any) -> Iterator[Access]:
-    key = _text(arguments.get("key"))
+    key = show_name(arguments.get("key"))
     if method == "get":
         yield Access("key", key, found=_is_found(result))
     elif method == "get_many":
-        yield from (Access("key", _text(key)) for key in _elements(arguments["keys"]) if isinstance(key, str | bytes))
+        yield from (
+            Access("key", show_name(key)) for key in _elements(arguments["keys"]) if isinstance(key, str | bytes)
+        )
     elif method in ("batch", "transaction"):
         yield from _of_entries(arguments, result)
     elif "prefix" in arguments:
-        key = _text(getattr(result, "key", key))  # A watch's event names its key.
-        yield Access("key", key or _text(arguments["prefix"]), is_prefix=not key)
+        key = show_name(getattr(result, "key", key))  # A watch's event names its key.
+        yield Access("key", key or show_name(arguments["prefix"]), is_prefix=not key)
     else:
         has_created = result is not PENDING and 0 in (arguments.get("if_version"), arguments.get("version"))
         found = False if has_created or result is False else None
@@ -81,7 +94,7 @@ def _of_entries(arguments: Arguments, result: Any) -> Iterator[Access]:
     for parameter in ("compares", "entries", *branches):
         for entry in _elements(arguments.get(parameter, ())):
             writes = type(entry).__name__ not in ("Compare", "Get")
-            key = _text(entry[0]) if isinstance(entry, tuple) else ""
+            key = show_name(entry[0]) if isinstance(entry, tuple) else ""
             ttl_s = 0 if has_refusals else (getattr(entry, "ttl_ms", 0) or 0) / 1000
             yield Access("key", key, writes, is_prefix=not key, ttl_s=ttl_s)
 
@@ -91,18 +104,18 @@ def _of_locks(method: str, arguments: Arguments, result: Any) -> Iterator[Access
         yield from _of_entries(arguments, result)
     names = arguments["held"].names if "held" in arguments else arguments.get("names") or arguments["name"]
     writes = method not in ("check", "watch", "observe")
-    yield from (Access("lock", _text(name), writes) for name in _elements(names) if isinstance(name, str | bytes))
+    yield from (Access("lock", show_name(name), writes) for name in _elements(names) if isinstance(name, str | bytes))
 
 
 def _of_queues(method: str, arguments: Arguments, result: Any) -> Iterator[Access]:
     def name(number: int, body: object) -> str:
-        return f"{number} {_text(body)}"  # The number alone may repeat in another partition.
+        return f"{number} {show_name(body)}"  # The number alone may repeat in another partition.
 
     visibility_s = float(arguments.get("visibility") or 0)
     if method == "create":
-        yield Access("queue", _text(arguments["name"]), ttl_s=visibility_s)
+        yield Access("queue", show_name(arguments["name"]), ttl_s=visibility_s)
     elif method == "send" and isinstance(result, int):
-        yield Access(f"message of {_text(arguments['queue'])}", name(result, arguments["body"]), True)
+        yield Access(f"message of {show_name(arguments['queue'])}", name(result, arguments["body"]), True)
     elif method in ("receive", "consume"):
         for message in _elements(result) if _is_found(result) else ():
             space, count = f"message of {message.queue}", message.delivery_count
@@ -111,13 +124,13 @@ def _of_queues(method: str, arguments: Arguments, result: Any) -> Iterator[Acces
         for message in _elements(arguments.get("message") or arguments["messages"]):
             yield Access(f"message of {message.queue}", name(message.id, message.body), True)
         if isinstance(puts := arguments.get("put"), Mapping):
-            yield from (Access("key", _text(key), True) for key in puts)
+            yield from (Access("key", show_name(key), True) for key in puts)
 
 
 def _of_streams(method: str, arguments: Arguments, result: Any) -> Iterator[Access]:
-    topic = _text(arguments["topic"])
+    topic = show_name(arguments["topic"])
     if "aggregate" in arguments:
-        yield Access(f"aggregate of {topic}", _text(arguments["aggregate"]), method == "append")
+        yield Access(f"aggregate of {topic}", show_name(arguments["aggregate"]), method == "append")
     elif method in ("records", "replay"):
         yield Access(f"record of {topic}", "", is_prefix=True)
     else:
@@ -127,31 +140,31 @@ def _of_streams(method: str, arguments: Arguments, result: Any) -> Iterator[Acce
 
 
 def _of_blobs(method: str, arguments: Arguments, result: Any) -> Iterator[Access]:
-    space = f"blob of {_text(arguments['bucket'])}"
+    space = f"blob of {show_name(arguments['bucket'])}"
     if "key" not in arguments:
-        yield Access(space, _text(arguments["prefix"]), is_prefix=True)
+        yield Access(space, show_name(arguments["prefix"]), is_prefix=True)
         return
     has_written_file = method == "exit" and "w" in arguments["mode"]
     writes = has_written_file or method in ("put", "delete", "update_metadata", "upload")
-    yield Access(space, _text(arguments["key"]), writes)
+    yield Access(space, show_name(arguments["key"]), writes)
     if method == "copy":
-        yield Access(f"blob of {_text(arguments['to_bucket'])}", _text(arguments["to_key"]), True)
+        yield Access(f"blob of {show_name(arguments['to_bucket'])}", show_name(arguments["to_key"]), True)
 
 
 def _of_cache(method: str, arguments: Arguments, result: Any) -> Iterator[Access]:
-    space, key = f"cache key of database {arguments['db']:d}", _text(arguments.get("key"))
+    space, key = f"cache key of database {arguments['db']:d}", show_name(arguments.get("key"))
     if method == "get":
         yield Access(space, key, found=_is_found(result))
     elif method == "get_many":
         names = _elements(arguments["keys"])
-        yield from (Access(space, _text(name)) for name in names if isinstance(name, str | bytes))
+        yield from (Access(space, show_name(name)) for name in names if isinstance(name, str | bytes))
     elif method == "run":
         [words] = [value for value in arguments.values() if isinstance(value, tuple)]
-        yield from _of_command(space, [_text(word) for word in words], result)
+        yield from _of_command(space, [show_name(word) for word in words], result)
     elif key:  # The result of `load` does not tell whether it has set its TTL.
         yield Access(space, key, True, ttl_s=_ttl_s(arguments) if method == "put" else 0)
     else:
-        yield Access(space, _text(arguments.get("prefix")), True, is_prefix=True)
+        yield Access(space, show_name(arguments.get("prefix")), True, is_prefix=True)
 
 
 def _of_command(space: str, words: list[str], result: Any) -> Iterator[Access]:
@@ -175,39 +188,24 @@ def _of_command(space: str, words: list[str], result: Any) -> Iterator[Access]:
         yield from (Access(space, key, True) for key in keys)
 
 
-def _of_items(method: str, arguments: Arguments, result: Any) -> Iterator[Access]:
-    """An item is named by its keys. The whole table stands in for it while the client does not know the schema."""
-    table = _text(arguments["name"])
-    space, writes = f"item of {table}", method in ("put", "update", "delete", "batch")
-    # `peek` might start a refresh, which would change what a seed does.
-    _, schema = arguments[SCHEMAS].entries.get(table, (0, None)) if SCHEMAS in arguments else (0, None)
-    if method in ("get", "update", "delete") and "key" in arguments:
-        yield Access(space, _name_item(arguments["key"]), writes)
-    elif method == "put" and schema:
-        yield Access(space, _name_item(arguments["item"][key] for key in schema.keys), writes)
-    elif method == "query" and not arguments["index"]:
-        yield Access(space, _name_item([arguments["partition"]]), is_prefix=True)
-    else:
-        yield Access(space, "", writes, is_prefix=True)
-
-
-def _name_item(keys: Iterable[object]) -> str:
-    """Each key ends with a slash, so that a partition is a prefix of only its own items."""
-    return "".join(f"{_text(key)}/" for key in keys)
-
-
 def _of_transaction(method: str, arguments: Arguments, result: Any) -> Iterator[Access]:
-    service = _of_items if "name" in arguments else _of_keys if "key" in arguments else _of_queues
-    return service(method, arguments, result)
+    services = (service for service in recorded_services().values() if service.transaction_argument in arguments)
+    return next(services, CORE_SERVICES["queue"]).find_accesses(method, arguments, result)
 
 
-SERVICES: dict[str, Callable[[str, Arguments, Any], Iterator[Access]]] = {
-    "kv": _of_keys,
-    "lock": _of_locks,
-    "queue": _of_queues,
-    "stream": _of_streams,
-    "blob": _of_blobs,
-    "cache": _of_cache,
-    "items": _of_items,
-    "transaction": _of_transaction,
+CORE_SERVICES = {
+    "kv": RecordedService(_of_keys, transaction_argument="key"),
+    "lock": RecordedService(_of_locks),
+    "queue": RecordedService(_of_queues),
+    "stream": RecordedService(_of_streams),
+    "blob": RecordedService(_of_blobs),
+    "cache": RecordedService(_of_cache),
+    "transaction": RecordedService(_of_transaction),
 }
+
+
+@cache
+def recorded_services() -> Mapping[str, RecordedService]:
+    """Return the services by their attribute of the client. An extension's may claim a transaction's call first."""
+    modules = extensions.modules_of_extensions("checks/accesses")
+    return {name: import_module(module).SERVICE for name, module in modules.items()} | CORE_SERVICES

@@ -19,11 +19,10 @@ from functools import cache, partial
 from types import FrameType
 from typing import Any
 
-from tenfold.chaos.selftest.workloads.user.accesses import SCHEMAS, SERVICES
+from tenfold.chaos.selftest.workloads.user.accesses import recorded_services
 from tenfold.chaos.selftest.workloads.user.calls import Call, CallLog
 from tenfold.chaos.selftest.workloads.user.values import FIRST_ELEMENTS, LAST_ELEMENTS, show_elements, show_value
 from tenfold.client.client import Client
-from tenfold.extensions.items.client.table import Table
 
 ORIGIN = "_intercepted_origin"
 """The attribute in which a handle keeps its log and its origin."""
@@ -52,7 +51,7 @@ def _client_class(base: Any) -> Any:
         service = getattr(base, name).__get__(client, base)
         return service if ORIGIN in vars(service) else _adopt(service, vars(client)[ORIGIN][0], Call(name, name, {}))
 
-    services = {name: property(partial(get_service, name)) for name in SERVICES}
+    services = {name: property(partial(get_service, name)) for name in recorded_services()}
     return type(base.__name__, (base,), {**services, "transaction": _Method(base, "transaction")})
 
 
@@ -146,8 +145,8 @@ class _Method:
         text = f"{self._name}({', '.join(shown)})"
         if isinstance(handle, Client):
             return Call("transaction.begin", text, dict(arguments), lines, buffered=[])
-        if isinstance(handle, Table):
-            arguments.append((SCHEMAS, handle._items.schema_cache))
+        for service in recorded_services().values():
+            arguments += service.arguments_of_handle(handle).items()
         name = f"{origin.name}.{self._name}"
         return Call(name, f"{origin.text}.{text}", {**origin.arguments, **dict(arguments)}, lines, origin.buffered)
 

@@ -1,0 +1,1 @@
+"""The preset `chaos run stream`. Without this extension, that command runs the workload `stream`."""

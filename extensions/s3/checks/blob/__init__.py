@@ -1,0 +1,1 @@
+"""The preset `chaos run blob`. Without this extension, that command runs the workload `blob`."""
