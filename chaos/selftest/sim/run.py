@@ -456,7 +456,7 @@ class Run:
         if self.options.assesses_guarantees or self.options.part or self.workload.is_staged:
             return self.workload.parts
         has_scenarios = self.options.scenarios is Further.AFTERWARDS
-        return [part for part in self.workload.parts if has_scenarios and part.name in CORE_SERVICES]
+        return [part for part in self.workload.parts if has_scenarios and part.adapter.guarantees]
 
     def _simulate(self) -> _Assessment:
         """Run the event loop to the end, and return the verdict so far with its failures."""
