@@ -5,6 +5,8 @@ from __future__ import annotations
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
+from tenfold.cluster.extensions import require
+
 if TYPE_CHECKING:
     from tenfold.client.access import Access, SyncAccess
     from tenfold.client.blob import Blob, SyncBlob
@@ -19,7 +21,10 @@ if TYPE_CHECKING:
     from tenfold.client.txn import Transactions
     from tenfold.extensions.edge.client import Edge, SyncEdge
     from tenfold.extensions.items.client import Items, SyncItems
+    from tenfold.extensions.items.client.table import SyncTable, Table
     from tenfold.extensions.search.client import Search, SyncSearch
+
+    __all__ = ["Facades", "Items", "SyncFacades", "SyncTable", "Table"]
 
 
 class Facades:
@@ -51,6 +56,7 @@ class Facades:
     @cached_property
     def edge(self) -> Edge:
         """Configure the HTTP gateway that runs on every node."""
+        require("edge", "client.edge")
         from tenfold.extensions.edge.client import Edge
 
         return Edge(self._context, self.kv)
@@ -58,6 +64,7 @@ class Facades:
     @cached_property
     def items(self) -> Items:
         """Manage tables of items, which DynamoDB clients can also use."""
+        require("items", "client.items")
         from tenfold.extensions.items.client import Items
 
         return Items(self.txn)
@@ -86,6 +93,7 @@ class Facades:
     @cached_property
     def search(self) -> Search:
         """Index JSON documents and run full-text searches."""
+        require("search", "client.search")
         from tenfold.extensions.search.client import Search
 
         return Search(self._context, self.kv, self.txn)
@@ -139,6 +147,7 @@ class SyncFacades:
     @property
     def edge(self) -> SyncEdge:
         """Configure the HTTP gateway that runs on every node."""
+        require("edge", "client.edge")
         from tenfold.extensions.edge.client import SyncEdge
 
         client, loop = self._require_connection()
@@ -147,6 +156,7 @@ class SyncFacades:
     @property
     def items(self) -> SyncItems:
         """Manage tables of items, which DynamoDB clients can also use."""
+        require("items", "client.items")
         from tenfold.extensions.items.client import SyncItems
 
         client, loop = self._require_connection()
@@ -179,6 +189,7 @@ class SyncFacades:
     @property
     def search(self) -> SyncSearch:
         """Index JSON documents and run full-text searches."""
+        require("search", "client.search")
         from tenfold.extensions.search.client import SyncSearch
 
         client, loop = self._require_connection()

@@ -7,8 +7,8 @@
     redis:0       leads the shard of this durable Redis database
     queue:NAME    leads the most partitions of this queue
     topic:NAME    leads the most partitions of this topic
-    table:NAME    leads the shards with the most items of this table
 
+An extension adds roles, such as `table:NAME`, with the `SHARD_FINDERS` of its `node_roles.py`.
 Experiments and the commands `kill`, `pause` and `fault` accept these words wherever they accept a node.
 """
 
@@ -21,6 +21,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
+from tenfold.cluster import extensions
 from tenfold.cluster.errors import Code, TenfoldError, invalid, not_found
 from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX
 from tenfold.cluster.types import META_SHARD
@@ -37,8 +38,6 @@ POSTGRES_STATE_KEY = "{postgres}/state"
 ELECTION_WAIT_S = 10.0
 """How long to wait for a new primary to accept connections. A failover takes a few seconds."""
 ELECTION_POLL_S = 0.1
-ITEMS_PER_SHARD_MAX = 1000
-"""Shards with more items of a table than this count as equal, so that a lookup takes one request for each shard."""
 
 
 class Primary(NamedTuple):
@@ -89,6 +88,7 @@ async def read_primary(client: Client) -> Primary | None:
 
 
 async def _wait_for_primary(client: Client) -> str:
+    extensions.require("postgres", PRIMARY)
     deadline_s = time.monotonic() + ELECTION_WAIT_S
     while primary := await read_primary(client):
         if primary.accepts_connections or time.monotonic() > deadline_s:
@@ -125,26 +125,13 @@ async def _shards_of_topic(client: Client, topic: str) -> list[int]:
     return [client.stream.shard_of(topic, number) for number, _ in enumerate(await client.stream.describe(topic))]
 
 
-async def _shards_of_table(client: Client, table: str) -> list[int]:
-    """Return the shard of each item. A table has no leader of its own, since its items are spread by partition key."""
-    from tenfold.extensions.items.client.operations import query
-
-    scan = query((await client.items.schema(table)).stored_name, b"", all=True, limit=ITEMS_PER_SHARD_MAX)
-    shards = []
-    for shard in client.items.shards:
-        shards += [shard] * len((await client.items.ask(scan, shard=shard)).items)
-    if not shards:
-        raise TenfoldError(Code.CONDITION_FAILED, f"the table {table!r} is empty, so no node leads any of its items")
-    return shards
-
-
 SHARD_FINDERS: dict[str, Callable[[Client, str], Awaitable[list[int]]]] = {
     "key": _shards_of_key,
     "lock": _shards_of_key,  # Locks are sharded by name, like keys.
     "redis": _shards_of_redis_database,
     "queue": _shards_of_queue,
     "topic": _shards_of_topic,
-    "table": _shards_of_table,
+    **{kind: find for module in extensions.load_all("node_roles") for kind, find in module.SHARD_FINDERS.items()},
 }
 ROLE_FORMS = (PRIMARY, *(f"{kind}:{'DB' if kind == 'redis' else 'NAME'}" for kind in SHARD_FINDERS))
 """The roles besides `leader`, as a list of choices shows them."""

@@ -1,6 +1,7 @@
 """Atomic transactions over items, keys and queues in any number of shards.
 
-An *item* is a row of a table, as in DynamoDB, and a *key* is an entry of the key-value store.
+An *item* is a row of a table, as in DynamoDB, and a *key* is an entry of the key-value store. Items are an
+extension. Without it, a transaction still changes keys and queues.
 
 A `Transaction` buffers low-level operations and commits them with the coordinator in `txn/coordinator.py`. An
 operation's `layer` names the service that runs it. Effects in other shards, such as updates of global indexes, are
@@ -12,19 +13,22 @@ from __future__ import annotations
 from collections.abc import Sequence
 from hashlib import sha256
 from types import TracebackType
-from typing import Any, NamedTuple, Self
+from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
 from tenfold.client.core.arguments import as_bytes, as_int, as_text
-from tenfold.client.core.sync_wrapper import SyncWrapper, blocking
+from tenfold.client.core.sync_wrapper import Loop, SyncWrapper, blocking
 from tenfold.client.queue import Message, Queue, ack_op, delete_key_op, put_op
 from tenfold.client.queue.arguments import PRIORITY_MAX, optional_ms
 from tenfold.client.queue.sender import OutgoingMessage
 from tenfold.client.txn.requests import SHARD_OF_KEY
+from tenfold.cluster import extensions
 from tenfold.cluster.errors import TenfoldError, invalid
-from tenfold.extensions.items.client import CHECK, Items, SyncTable, Table, with_reserved_word_hint
 from tenfold.proto.gen.items_pb2 import ItemOp
 from tenfold.proto.gen.queue_pb2 import QueueOpResult
 from tenfold.proto.gen.txn_pb2 import TxnOp
+
+if TYPE_CHECKING:
+    from tenfold.client.facades import Items, SyncTable, Table
 
 IMPOSSIBLE_VERSION = 2**64 - 1
 """No item has this version, so a check for it always fails."""
@@ -72,10 +76,18 @@ class Transaction:
     """
 
     def __init__(
-        self, items: Items, token: str | bytes = b"", deadline_s: float | None = None, *, queue: Queue | None = None
+        self,
+        items: Items | None,
+        token: str | bytes = b"",
+        deadline_s: float | None = None,
+        *,
+        queue: Queue | None = None,
     ) -> None:
         self._items = items
-        self._sender = (queue or Queue(items.transactions))._sender
+        if queue is None:
+            queue = Queue(self._require_items().transactions)
+        self._transactions = queue._transactions
+        self._sender = queue._sender
         self._deadline_s = deadline_s
         # Hashing gives every token the same length.
         self._token = sha256(b"transaction\0" + as_bytes(token, "token")).digest() if token else b""
@@ -92,7 +104,12 @@ class Transaction:
         Its `get` reads committed data only, so read an item before you change it. `query` and `scan` are not available
         in a transaction.
         """
-        return Table(self._items, as_text(name, "table"), self._buffer)
+        return self._require_items().table_in_transaction(name, self._buffer)
+
+    def _require_items(self) -> Items:
+        if self._items is None:
+            raise extensions.missing("items", "table")
+        return self._items
 
     async def put(self, key: str | bytes, value: str | bytes, *, ttl: float | None = None) -> None:
         """Set `key` to `value` when the transaction commits. The key expires after `ttl` seconds, if given."""
@@ -142,7 +159,7 @@ class Transaction:
         if op.layer == "items":
             item_op = ItemOp.FromString(op.body)
             address = ItemAddress(item_op.table, op.key, item_op.sort)
-            if item_op.kind == CHECK:
+            if item_op.kind == ItemOp.CHECK:
                 if address in self._written_items:
                     raise invalid("transaction", f"{target}: read an item before you change it")
                 self._add_version_check(address, buffered)
@@ -181,7 +198,7 @@ class Transaction:
         # The second phase of the commit may be deferred if only items are involved, because a reader that finds a
         # prepared write of an item asks for the transaction's outcome and applies it.
         defer_second_phase = all(op.layer == "items" for op in ops)
-        transactions = self._items.transactions
+        transactions = self._transactions
         has_messages = bool(self._messages)
         # A repetition must find its token, whichever partitions it chooses for the messages.
         primary = max(transactions.shard_of(op.key) for op in ops) if self._token and has_messages else SHARD_OF_KEY
@@ -204,7 +221,7 @@ class Transaction:
             with transactions.context.within(self._deadline_s):
                 return await self._sender.commit(writes, run, self._deadline_s)
         except TenfoldError as error:
-            rejection = with_reserved_word_hint(error)
+            rejection = error if self._items is None else self._items.explain_rejection(error)
             position = rejection.details.get("failed")  # the position of the rejected operation, if there is one
             if not isinstance(position, int):
                 raise rejection from None
@@ -213,7 +230,7 @@ class Transaction:
 
     def _deliver_outboxes(self, buffered_ops: list[BufferedOp], results: Sequence[bytes]) -> None:
         """Start delivering the index updates and messages that the transaction left in its shards' outboxes."""
-        transactions = self._items.transactions
+        transactions = self._transactions
         for buffered, result in zip(buffered_ops, results, strict=True):
             if _may_have_added_to_outbox(buffered, result):
                 transactions.start_outbox_delivery(transactions.shard_of(buffered.op.key))
@@ -232,10 +249,14 @@ def _fingerprint(ops: list[TxnOp]) -> bytes:
     return sha256(repr(sorted((op.layer, op.key) for op in ops)).encode()).digest()
 
 
+def _to_blocking_table(table: Table, loop: Loop) -> SyncTable:
+    return table._to_blocking(loop)
+
+
 class SyncTransaction(SyncWrapper[Transaction]):
     """The blocking version of `Transaction`: `with client.transaction() as t:`."""
 
-    table = blocking(Transaction.table, SyncTable)
+    table = blocking(Transaction.table, _to_blocking_table)
     put = blocking(Transaction.put)
     delete = blocking(Transaction.delete)
     send = blocking(Transaction.send)

@@ -1,4 +1,4 @@
-"""Finds the parts of all services, in the core and in the extensions. Only `load` imports anything of them.
+"""Finds the parts of all services, in the core and in the extensions. Only `load` and `load_all` import them.
 
 An *extension* is a folder of `extensions/` with a *manifest*, `extension.json`. A service has up to four *parts*: an
 engine, protocols, a client and a group of commands. The core keeps each kind of part in one folder, such as
@@ -18,7 +18,7 @@ from enum import Enum
 from functools import cache
 from pathlib import Path
 from types import MappingProxyType, ModuleType
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 ROOT = Path(__file__).parents[1]
 """The folder of the package `tenfold`."""
@@ -48,6 +48,10 @@ class Manifest(NamedTuple):
     command_group: str = ""
     commands: Mapping[str, str] = MappingProxyType({})
     """Commands outside its own group, such as `chaos test`, and the module of the extension whose `app` has each."""
+    spellings: Sequence[str] = ()
+    """The names by which a command line may refer to its service, if there are several."""
+    python_api: Mapping[str, Any] = MappingProxyType({})
+    """Its page of the reference, if the default does not do. See docs/generate/python_api.py."""
     core_workloads: Mapping[str, str] = MappingProxyType({})
     separate_workloads: Sequence[str] = ()
     """Its workloads that `all` leaves out, so that the seeds and the groups of `all` stay those of earlier releases."""
@@ -143,6 +147,26 @@ def load(part: Part, name: str, module: str) -> ModuleType | None:
     if folder is None or not (path := folder / f"{module}.py").exists():
         return None
     return importlib.import_module(module_name(path))
+
+
+@cache
+def load_all(module: str) -> Sequence[ModuleType]:
+    """Import an optional module, such as `dashboard`, from the top of each extension that has it."""
+    paths = (manifest.folder / f"{module}.py" for manifest in manifests().values())
+    return [importlib.import_module(module_name(path)) for path in paths if path.exists()]
+
+
+def require(name: str, user: str) -> None:
+    """Raise InvalidArgument if the extension `name` is missing. `user` is the option or attribute that needs it."""
+    if name not in manifests():
+        raise missing(name, user)
+
+
+def missing(name: str, user: str) -> Exception:
+    """Return the error that `require` raises."""
+    from tenfold.cluster.errors import invalid  # Every run of pytest imports this module, so it stays light.
+
+    return invalid(user, f"needs the extension {name}, which is not in {ROOT / 'extensions'}")
 
 
 def owner(part: Part, module: str) -> str:

@@ -1,7 +1,8 @@
-"""The pytest plugin: the fixtures of docs/guides/pytest.md, and the options of docs/guides/explore-tests.md.
+"""The pytest plugin: the fixtures of docs/guides/pytest.md.
 
 pytest imports this module in every run of every project in the environment. It therefore imports the rest of Tenfold
-only when a test asks for a fixture or is to be explored.
+only when a test asks for a fixture. An extension takes part with a `pytest_plugin.py` that is as light, and has the
+functions `register` and `substitute_cluster`.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from typing import TYPE_CHECKING, cast
 
 import pytest
 
+from tenfold.cluster.extensions import load_all
 from tenfold.moved import current_name
 
 if TYPE_CHECKING:
@@ -20,7 +22,6 @@ if TYPE_CHECKING:
 
     from tenfold.client.testing.cluster import ClusterFixture
     from tenfold.client.testing.pool import ClusterPool
-    from tenfold.extensions.explorer.in_process.pytest_plugin.hooks import ExploreHooks
 
 INI_OPTIONS = {
     "nodes": "Start this many nodes for the fixture `tenfold`. Default: 3.",
@@ -31,13 +32,8 @@ INI_OPTIONS = {
 }
 """The help of each ini option, whose name has the prefix `tenfold_`. The marker takes the same options."""
 
-EXPLORE_PLUGIN = "tenfold_in_process.pytest_plugin.plugin"
-"""The name under which `tenfold pytest` has already loaded the options of an exploration."""
-EXPLORE_HOOKS = "tenfold-explore"
-
 _StashKey = getattr(pytest, "StashKey", object)  # The fixtures need pytest 7, but no earlier one must fail to start.
 POOL = cast("pytest.StashKey[ClusterPool]", _StashKey())
-EXPLORED = cast("pytest.StashKey[ClusterFixture]", _StashKey())
 CLUSTER_OF_TEST = cast("pytest.StashKey[ClusterFixture]", _StashKey())
 
 
@@ -59,27 +55,17 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
         sys.meta_path.insert(0, PlainImporter)
     for name, help_text in INI_OPTIONS.items():
         parser.addini(f"tenfold_{name}", help_text)
-    if not pluginmanager.has_plugin(EXPLORE_PLUGIN):
-        from tenfold.extensions.explorer.in_process.pytest_plugin import plugin
-
-        pluginmanager.register(plugin, EXPLORE_PLUGIN)
+    for module in load_all("pytest_plugin"):
+        module.register(pluginmanager)
 
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", f"tenfold({', '.join(INI_OPTIONS)}): set the options of the fixture `tenfold`")
 
 
-def _explored_cluster(config: pytest.Config) -> ClusterFixture | None:
-    """Return the explorer's cluster if the explorer is running the current test."""
-    hooks: ExploreHooks | None = config.pluginmanager.get_plugin(EXPLORE_HOOKS)
-    if hooks is None or hooks.runner.current is None:
-        return None
-    if EXPLORED not in config.stash:
-        from tenfold.extensions.explorer.pytest_explore.explored_cluster import ExploredCluster
-
-        cluster = config.stash[EXPLORED] = ExploredCluster(hooks)
-        config.add_cleanup(cluster.close)
-    return config.stash[EXPLORED]
+def _substitute_cluster(config: pytest.Config) -> ClusterFixture | None:
+    """Return the cluster that an extension supplies for the current test, if any."""
+    return next(filter(None, (module.substitute_cluster(config) for module in load_all("pytest_plugin"))), None)
 
 
 @pytest.fixture(scope="session")
@@ -101,14 +87,14 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
 @pytest.fixture(scope="session")
 def tenfold_cluster(pytestconfig: pytest.Config, _tenfold_pool: ClusterPool) -> ClusterFixture:
     """The cluster behind the fixture `tenfold`, for fixtures of a wider scope. It is neither healed nor reset."""
-    return _explored_cluster(pytestconfig) or _tenfold_pool.get_shared()
+    return _substitute_cluster(pytestconfig) or _tenfold_pool.get_shared()
 
 
 @pytest.fixture
 def tenfold(request: pytest.FixtureRequest, _tenfold_pool: ClusterPool) -> Iterator[ClusterFixture]:
     """A healthy and empty Tenfold cluster, whose variables are in `os.environ` during the test."""
-    if explored := _explored_cluster(request.config):
-        yield explored
+    if substitute := _substitute_cluster(request.config):
+        yield substitute
         return
     options: dict[str, object] = {}
     for marker in reversed(list(request.node.iter_markers("tenfold"))):  # The closest marker comes last and wins.

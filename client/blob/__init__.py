@@ -50,6 +50,7 @@ from tenfold.client.core.arguments import as_bytes, as_int, as_text, to_millisec
 from tenfold.client.core.iteration import Iteration
 from tenfold.client.core.sync_wrapper import SyncWrapper, blocking, blocking_iterator
 from tenfold.client.stream.topics import Topics
+from tenfold.cluster import extensions
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.formats.sigv4 import presign_url
 from tenfold.proto.gen.blob_pb2 import BlobNotice, BlobOp, BlobQuery, BlobRule, BlobSettings
@@ -503,6 +504,7 @@ class Blob(FileTransfers):
             raise invalid("method", f"{method!r}, must be one of {', '.join(PRESIGNED_METHODS)}")
         address, user, secret = self.context.environment(endpoint="aws", protocol="s3", names=SIGNING_VARIABLES)
         if edge:
+            extensions.require("edge", "edge")
             (address,) = self.context.environment(endpoint="edge", protocol="edge", names=["TENFOLD_EDGE_URL"])
         expires_s = as_int(expires, "expires", 1, EXPIRES_S_MAX)
         region = os.environ.get("AWS_DEFAULT_REGION", "us-east-1")

@@ -36,7 +36,7 @@ from tenfold.client.ui.explanations import Get, Put, explain_request
 from tenfold.client.ui.guard import add_security_headers, require_token
 from tenfold.client.ui.monitor import Monitor
 from tenfold.client.ui.recent_requests import RecentRequests
-from tenfold.client.ui.services import SERVICES
+from tenfold.client.ui.services import find_services
 from tenfold.client.ui.services.page import Query
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.explain.moves import explain_moves
@@ -45,6 +45,7 @@ from tenfold.cluster.faults.kinds import ENDPOINT_KINDS, Kind
 from tenfold.cluster.faults.targets import PROTOCOL_NAMES, behaviours_of, operations_for
 from tenfold.cluster.ring.ring import HASH_SPACE, positions_of, routing_key, shard_of
 
+SERVICES = find_services()
 STATIC_DIRECTORY = Path(__file__).parent / "static"
 CONTENT_TYPES = {".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
 TOKEN_BYTES = 24

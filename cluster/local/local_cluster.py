@@ -14,6 +14,7 @@ from typing import Self
 
 import msgspec
 
+from tenfold.cluster import extensions
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.faults.durations import Duration
 from tenfold.cluster.handle import READY_TIMEOUT_S as READY_TIMEOUT_S  # first released in this module
@@ -141,6 +142,10 @@ class LocalCluster(MemberOperations, ClusterHandle):
         _, protocols = resolve_argument("protocols", protocols, doors)
         _, auth = resolve_argument("auth", auth, closed)
         services = None if protocols is None else parse_service_names(protocols)
+        if aws_fallback:
+            extensions.require("aws", "aws_fallback")
+        if sql_superuser:
+            extensions.require("postgres", "sql_superuser")
         aws_fallback = aws_fallback and parse_aws_fallback(aws_fallback)
 
         def choose_settings(stored: ProtocolSettings | None) -> ProtocolSettings:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import errno
 import socket
 
+from tenfold.cluster.errors import invalid
 from tenfold.cluster.security.addresses import parse_ip
 
 # gRPC's proposal A8 allows a ping every 10 s at most, and waits 20 s for its answer. TCP's probes follow that.
@@ -11,6 +13,7 @@ PROBE_AFTER_S = 10
 PROBE_TIMEOUT_S = 20
 PROBES = 4
 VANISHED_AFTER_S = PROBE_AFTER_S + PROBE_TIMEOUT_S
+LISTEN_BACKLOG = 1024  # How many connections may wait to be accepted.
 
 
 def resolve_family(host: str) -> socket.AddressFamily:
@@ -46,3 +49,17 @@ def bind_and_listen(sock: socket.socket, host: str, port: int, backlog: int) -> 
         sock.close()
         raise
     sock.setblocking(False)
+
+
+def open_listener(host: str, port: int) -> socket.socket:
+    """Return a socket that listens on `host` and `port`.
+
+    Raises InvalidArgument if that fails, for example because the port is in use or the address belongs to another host.
+    """
+    address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    try:
+        return probe_idle_clients(socket.create_server((host, port), family=address_family, backlog=LISTEN_BACKLOG))
+    except OSError as error:
+        field = "port" if error.errno in (errno.EADDRINUSE, errno.EACCES) else "host"
+        reason, _, _ = str(error.strerror).partition(" (")  # Python appends the address in parentheses.
+        raise invalid(field, f"cannot listen on {host} port {port}: {reason}") from None

@@ -36,7 +36,7 @@ async def ui(
     """
     from tenfold.client.ui.connection import Connection
     from tenfold.client.ui.server import serve
-    from tenfold.extensions.edge.commands.workers import open_listener
+    from tenfold.cluster.security.listening import open_listener
 
     # The dashboard adds this option to the `tenfold` commands that it shows to the user. The directory is the
     # DEFAULT_DIRECTORY object itself only if --dir was not passed.

@@ -10,7 +10,6 @@ socket open, so connections wait in the socket's queue while a worker is replace
 from __future__ import annotations
 
 import asyncio
-import errno
 import socket
 import subprocess
 import sys
@@ -22,17 +21,16 @@ import typer
 
 from tenfold.client.cli.cluster.foreground import catch_interrupts, wait_for_interrupt
 from tenfold.client.cli.output import Output, note
-from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.formats.counts import format_count
 from tenfold.cluster.local.node_command import environment
-from tenfold.cluster.security.listening import probe_idle_clients
+from tenfold.cluster.security.listening import open_listener
 
 if TYPE_CHECKING:
     from tenfold.cluster.local.local_cluster import LocalCluster
 
 POLL_S = 0.1  # How often to check for workers that have exited.
 STOP_TIMEOUT_S = 15.0  # How long a worker may take to finish its requests.
-LISTEN_BACKLOG = 1024  # How many connections may wait for a worker to accept them.
 
 
 async def serve(
@@ -98,20 +96,6 @@ def stop_workers(processes: list[subprocess.Popen[bytes]]) -> None:
     for process in processes:
         with suppress(subprocess.TimeoutExpired):  # The worker may be frozen.
             process.wait(STOP_TIMEOUT_S)
-
-
-def open_listener(host: str, port: int) -> socket.socket:
-    """Return a socket that listens on `host` and `port`.
-
-    Raises InvalidArgument if that fails, for example because the port is in use or the address belongs to another host.
-    """
-    address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    try:
-        return probe_idle_clients(socket.create_server((host, port), family=address_family, backlog=LISTEN_BACKLOG))
-    except OSError as error:
-        field = "port" if error.errno in (errno.EADDRINUSE, errno.EACCES) else "host"
-        reason, _, _ = str(error.strerror).partition(" (")  # Python appends the address in parentheses.
-        raise invalid(field, f"cannot listen on {host} port {port}: {reason}") from None
 
 
 def start_worker(directory: Path, listener: socket.socket, access_log: str) -> subprocess.Popen[bytes]:

@@ -39,7 +39,7 @@ from tenfold.extensions.items.client.operations import (
     serialize_document,
 )
 from tenfold.extensions.items.client.schema import TABLES, Description, Schema
-from tenfold.extensions.items.client.table import SyncTable, Table
+from tenfold.extensions.items.client.table import AddToTransaction, SyncTable, Table
 from tenfold.proto.gen.items_pb2 import ItemAnswer, ItemOp, ItemQuery, ItemResult
 from tenfold.proto.gen.txn_pb2 import TxnOp
 
@@ -99,6 +99,12 @@ class Items(StoreClient[ItemOp, ItemResult, ItemQuery, ItemAnswer]):
         return Table(self, as_text(name, "table"))
 
     # -- low-level operations ------------------------------------------------------------------------------------------
+
+    def table_in_transaction(self, name: str, add: AddToTransaction) -> Table:
+        """Return a handle that passes each operation to a transaction's function `add`, instead of sending it."""
+        return Table(self, as_text(name, "table"), add)
+
+    explain_rejection = staticmethod(with_reserved_word_hint)
 
     async def run_one(self, op: TxnOp, *, follow: bool = False, deadline_s: float | None = None) -> ItemResult:
         """Commit one low-level operation and return its result.

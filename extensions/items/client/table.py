@@ -18,7 +18,7 @@ from tenfold.client.core.iteration import Iteration
 from tenfold.client.core.merge import merge_sorted
 from tenfold.client.core.metadata_cache import MetadataCache
 from tenfold.client.core.request import raise_if_error
-from tenfold.client.core.sync_wrapper import SyncWrapper, blocking, blocking_iterator
+from tenfold.client.core.sync_wrapper import Loop, SyncWrapper, blocking, blocking_iterator
 from tenfold.client.txn import Transactions
 from tenfold.client.txn.requests import SHARD_OF_KEY
 from tenfold.cluster.errors import TenfoldError, invalid
@@ -149,6 +149,10 @@ class Table:
         self.name = name
         self._items = items
         self._add_to_transaction = into
+
+    def _to_blocking(self, loop: Loop) -> SyncTable:
+        """Return the blocking version, for `SyncTransaction`, which cannot import an extension."""
+        return SyncTable(self, loop)
 
     async def put(self, item: Item, /, *, when: str = "", deadline_s: float | None = None, **values: Any) -> None:
         """Store an item, replacing any item with the same key.

@@ -21,7 +21,6 @@ from dataclasses import dataclass, field
 from io import BufferedReader
 from pathlib import Path
 
-from tenfold.client.cli.loading.columns import Notation, find_number_columns
 from tenfold.client.cli.loading.csv_tables import Table
 from tenfold.client.cli.loading.errors import BadLine
 from tenfold.client.cli.loading.loader import PutRecords, Record
@@ -32,6 +31,7 @@ from tenfold.cluster.errors import SHOWN_CHARS_MAX, TenfoldError, invalid
 from tenfold.cluster.formats.dynamodb_values import encode_value, normalize_value
 from tenfold.extensions.items.client import PUT, Items, op, to_typed_json
 from tenfold.extensions.items.client.schema import Json, Schema
+from tenfold.extensions.items.commands.columns import Notation, find_number_columns
 from tenfold.proto.gen.txn_pb2 import TxnOp
 
 

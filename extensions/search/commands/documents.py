@@ -9,7 +9,6 @@ from hashlib import blake2b
 from io import BufferedReader
 from pathlib import Path
 
-from tenfold.client.cli.loading.columns import Notation
 from tenfold.client.cli.loading.csv_tables import Table
 from tenfold.client.cli.loading.errors import BadLine
 from tenfold.client.cli.loading.loader import Record
@@ -17,6 +16,7 @@ from tenfold.client.cli.loading.text_files import LINE_LENGTH_MAX, detect_format
 from tenfold.client.cli.values import Json, JsonObject
 from tenfold.client.core.http import encode_json
 from tenfold.cluster.errors import SHOWN_CHARS_MAX
+from tenfold.extensions.items.commands.columns import Notation
 
 DERIVED_ID_BYTES = 12  # Changing this would give the documents of a reloaded file new IDs.
 

@@ -15,11 +15,11 @@ from http import HTTPStatus
 from pathlib import Path
 from urllib.parse import quote
 
-from tenfold.client.cli.loading.columns import ROWS_PER_YIELD, Notation, find_number_columns
 from tenfold.client.cli.loading.errors import BadLine
 from tenfold.client.cli.loading.text_files import read_json_values
 from tenfold.client.cli.output import note
 from tenfold.client.cli.values import Json
+from tenfold.extensions.items.commands.columns import ROWS_PER_YIELD, Notation, find_number_columns
 from tenfold.extensions.search.client import Search
 from tenfold.extensions.search.commands.documents import Documents
 

@@ -16,7 +16,6 @@ from hypothesis import strategies as st
 
 from tenfold.client.cli.commands.kv.records import RecordFile, put_all
 from tenfold.client.cli.loading import loader
-from tenfold.client.cli.loading.columns import find_number_columns
 from tenfold.client.cli.loading.csv_tables import Table
 from tenfold.client.cli.loading.errors import BadLine
 from tenfold.client.cli.loading.loader import Loader, LoadResult
@@ -24,6 +23,7 @@ from tenfold.client.cli.output import Output
 from tenfold.cluster.formats.dynamodb_values import decode_value
 from tenfold.extensions.items.client.definitions import build_create_request, describe_new_table
 from tenfold.extensions.items.client.schema import Schema
+from tenfold.extensions.items.commands.columns import find_number_columns
 from tenfold.extensions.items.commands.documents import Documents as ItemDocuments
 from tenfold.extensions.search.commands.documents import Documents
 from tenfold.extensions.search.commands.numbers import prepare_numbers

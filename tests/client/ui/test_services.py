@@ -13,7 +13,7 @@ import redis
 from tenfold import LocalCluster, SyncClient
 from tenfold.client.dump import BROWSED_CHARACTERS_MAX, BROWSED_MAX
 from tenfold.client.lock import LockOptions
-from tenfold.client.ui.services import SERVICES
+from tenfold.client.ui.server import SERVICES
 from tenfold.client.ui.services.formatting import printable
 from tenfold.client.ui.services.page import PAGE_ROWS
 from tenfold.cluster.protocols import USED_PROTOCOLS_DIRECTORY

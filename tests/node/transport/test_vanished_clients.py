@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import pytest
 
-from tenfold.extensions.edge.commands.workers import open_listener
+from tenfold.cluster.security.listening import open_listener
 from tenfold.node.protocols.endpoints.listeners import SharedPort
 from tenfold.node.protocols.endpoints.registry import bind_own_port
 from tenfold.node.transport import vanished_clients

@@ -12,6 +12,7 @@ from typing import TypeVar
 import msgspec
 
 from tenfold.client.client import Client
+from tenfold.client.ui import services as tabs
 from tenfold.client.ui.connection import Connection
 from tenfold.client.ui.services.formatting import code_cell, printable
 from tenfold.client.ui.services.page import Cell, Hint, Page, Query, Table, badge, number, page_by_name
@@ -115,3 +116,6 @@ def _server_health(server: str, service_name: str, service: Service, problems: P
 def _problem_list(sentences: Sequence[str]) -> Cell:
     """Return a cell with a node's problems, or with "none"."""
     return Cell(printable(" ".join(sentences)) or "none")
+
+
+SERVICES = {"edge": tabs.Service("Edge", browse)}

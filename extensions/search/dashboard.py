@@ -15,6 +15,7 @@ import msgspec
 
 from tenfold.client.client import Client
 from tenfold.client.ui.connection import Connection
+from tenfold.client.ui.services import Service
 from tenfold.client.ui.services.formatting import NO_VALUE, code_cell, duration_cell, printable
 from tenfold.client.ui.services.page import Cell, Hint, Page, Query, Table, badge, number, page_by_name
 from tenfold.extensions.search.client import ATTACHMENT_PREFIX, AttachmentState
@@ -95,3 +96,6 @@ async def _index_row(client: Client, index: Index) -> list[Cell]:
         behind,
         source,
     ]
+
+
+SERVICES = {"search": Service("Search", browse)}

@@ -9,6 +9,7 @@ import asyncio
 
 from tenfold.client.client import Client
 from tenfold.client.ui.connection import Connection
+from tenfold.client.ui.services import Service
 from tenfold.client.ui.services.formatting import code_cell, entry_link, expandable_cell, printable
 from tenfold.client.ui.services.page import PAGE_ROWS, Cell, Hint, Page, Query, Table, page_by_name
 from tenfold.extensions.items.client.documents import Item
@@ -61,3 +62,6 @@ def _item_row(item: Item, key_names: list[str]) -> list[Cell]:
         *(code_cell(key if isinstance(key, bytes) else str(key)) for key in keys),
         expandable_cell(format_item(attributes)),
     ]
+
+
+SERVICES = {"tables": Service("Tables", browse)}

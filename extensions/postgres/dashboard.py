@@ -15,6 +15,7 @@ import msgspec
 
 from tenfold.client.node_roles import POSTGRES_STATE_KEY
 from tenfold.client.ui.connection import PRINCIPAL, Connection
+from tenfold.client.ui.services import Service
 from tenfold.client.ui.services.formatting import NO_VALUE, format_duration, size_cell
 from tenfold.client.ui.services.page import Cell, Hint, Page, Query, Table, badge
 from tenfold.extensions.postgres.commands.replication import STANDBY_LAG_QUERY, ElectionState, Lag
@@ -117,3 +118,6 @@ def _server_row(node: str, state: ElectionState, lags: dict[str, Lag] | None) ->
     else:
         role = badge("not streaming", "bad")
     return [Cell(node), role, Cell("yes" if node in state["voters"] else "no"), *lag_cells]
+
+
+SERVICES = {"sql": Service("Postgres", browse)}
