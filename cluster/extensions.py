@@ -1,4 +1,4 @@
-"""Finds the parts of all services, in the core and in the extensions. Only `load` and `load_all` import them.
+"""Finds the parts of all services, in the core and in the extensions. Only the `load` functions import them.
 
 An *extension* is a folder of `extensions/` with a *manifest*, `extension.json`. A service has up to four *parts*: an
 engine, protocols, a client and a group of commands. The core keeps each kind of part in one folder, such as
@@ -15,7 +15,7 @@ import json
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from enum import Enum
-from functools import cache
+from functools import cache, lru_cache
 from pathlib import Path
 from types import MappingProxyType, ModuleType
 from typing import Any, NamedTuple
@@ -140,13 +140,18 @@ def modules(part: Part, module: str) -> Mapping[str, str]:
     return {name: module_name(path) for name, path in having(part, f"{module}.py").items()}
 
 
-@cache
+@lru_cache(maxsize=1024)  # `name` may come from a request.
 def load(part: Part, name: str, module: str) -> ModuleType | None:
     """Import an optional module of a part. Return None if the part does not exist or does not have the module."""
     folder = folders(part).get(name)
     if folder is None or not (path := folder / f"{module}.py").exists():
         return None
     return importlib.import_module(module_name(path))
+
+
+def load_each(part: Part, module: str) -> dict[str, ModuleType]:
+    """Import an optional module of each part of this kind that has it, by the part's name."""
+    return {name: importlib.import_module(path) for name, path in modules(part, module).items()}
 
 
 @cache

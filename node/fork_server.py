@@ -87,15 +87,16 @@ def _import_node() -> None:
     sys.modules["rich"] = None  # type: ignore[assignment]  # None blocks structlog's optional import of it.
     importlib.import_module("tenfold.node.__main__")
 
-    from tenfold.cluster.extensions import Part, modules
+    from tenfold.cluster.extensions import Part, load_each
     from tenfold.cluster.limits import DEFAULT
     from tenfold.cluster.wire.services import discover
     from tenfold.node.services.registry import discover_services
 
     discover()
     discover_services(DEFAULT)
-    for module in modules(Part.ENGINE, "background").values():
-        importlib.import_module(module)
+    load_each(Part.ENGINE, "background")
+    load_each(Part.ENGINE, "rpc")
+    load_each(Part.PROTOCOL, "standing_hook")
 
 
 def _fork_node(command: list[str], directory: str, log: str) -> bool:

@@ -14,6 +14,7 @@ from contextlib import aclosing
 from dataclasses import dataclass
 from typing import Self
 
+from tenfold.cluster import extensions
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.node_address import member_addresses
 from tenfold.cluster.periodic import wait_until_due
@@ -21,7 +22,6 @@ from tenfold.cluster.ports import Channel, ChannelBroken, Dial
 from tenfold.cluster.telemetry import events
 from tenfold.cluster.telemetry.deliveries import describe_deliveries
 from tenfold.cluster.telemetry.events import Category, Event, create_event
-from tenfold.cluster.telemetry.postgres import PrimaryTracker
 from tenfold.cluster.telemetry.samples import UNREACHABLE, NodeSample, NodeState, Sample
 from tenfold.cluster.telemetry.shards import sample_shards
 from tenfold.cluster.telemetry.traffic import TrafficTotals
@@ -71,7 +71,9 @@ class Sampler:
         self._dial = dial
         self._nodes: dict[str, _PolledNode] = {}
         self._member_changes: set[str] = set()
-        self._primary_tracker = PrimaryTracker()
+        modules = extensions.load_all("telemetry")
+        self._trackers = {field: create() for module in modules for field, create in module.TRACKERS.items()}
+        """By field of `Sample`, what an extension derives it from. `update` returns the field's value and events."""
 
     async def __aenter__(self) -> Self:
         return self
@@ -100,7 +102,10 @@ class Sampler:
         new_events = [event for node_events in events_by_node for event in node_events if self._note_if_new(event)]
         replies = {node.name: node.reply for node in nodes if node.reply and node.state is NodeState.UP}
         unseen = [node.name for node in nodes if node.state in (NodeState.UNRESPONSIVE, NodeState.REFUSING)]
-        postgres, failover_events = self._primary_tracker.update(time.time(), replies, unseen)
+        tracked = {}
+        for field, tracker in self._trackers.items():
+            tracked[field], events = tracker.update(time.time(), replies, unseen)
+            new_events += events
         statuses = [reply.status for reply in replies.values()]
         return Sample(
             time_s=time_s,
@@ -109,8 +114,8 @@ class Sampler:
             shards=sample_shards(self.shard_map, statuses, traffic.by_shard),
             protocols=traffic.by_protocol(),
             operations=traffic.by_operation(),
-            events=tuple(sorted([*new_events, *failover_events], key=lambda event: event.time_s)),
-            postgres=postgres,
+            events=tuple(sorted(new_events, key=lambda event: event.time_s)),
+            **tracked,
         )
 
     def _note_if_new(self, event: Event) -> bool:

@@ -14,6 +14,7 @@ session ids and idempotency tokens, by which a shard recognises retries (see ses
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Awaitable, Callable
 
 from google.protobuf.message import DecodeError, Message
@@ -23,8 +24,8 @@ from tenfold.cluster.access.grants import Right
 from tenfold.cluster.access.keys import can_read_key
 from tenfold.cluster.errors import TenfoldError, invalid
 from tenfold.node.access import machine_rights, store_rights
+from tenfold.node.access.resource_names import ResourceNames
 from tenfold.node.access.sessions import decrypt_session, encrypt_session, scope_token
-from tenfold.node.access.table_names import TableNames
 from tenfold.proto.gen.cache_pb2 import CacheRequest
 from tenfold.proto.gen.kv_pb2 import KvAnswer, KvCommand, KvEvent, KvQuery
 from tenfold.proto.gen.lock_pb2 import LockAnswer, LockCommand, LockQuery
@@ -51,8 +52,8 @@ class NativeGuard:
     """Access control for `Node.Call`."""
 
     def __init__(self) -> None:
-        self.tables = TableNames()
-        """Finds the name of a table of items (as in DynamoDB) by its id, because rights are granted on names."""
+        self.names = defaultdict[str, ResourceNames](ResourceNames)
+        """By service, what finds the name of a resource by its id."""
 
     async def call(
         self, credential: Credential, request: CallRequest, serve: Callable[[CallRequest], Awaitable[CallReply]]
@@ -131,7 +132,7 @@ class NativeGuard:
         if txn.step not in CLIENT_STEPS or not has_valid_id:
             credential.require_admin("this step of a transaction")
         for op in txn.ops:
-            await store_rights.check_op(credential, op, self.tables)
+            await store_rights.check_op(credential, op, self.names["items"])
         if txn.token:
             txn.token = scope_token(txn.token, credential.session_key)
 
@@ -158,7 +159,7 @@ class NativeGuard:
             case "txn":
                 txn_query = TxnQuery.FromString(body)
                 if txn_query.kind == TxnQuery.LAYER:
-                    await store_rights.check_query(credential, txn_query.op, self.tables)
+                    await store_rights.check_query(credential, txn_query.op, self.names["items"])
                 elif txn_query.kind == TxnQuery.STATE:
                     is_idempotency_token = len(txn_query.op.key) != TRANSACTION_ID_BYTES
                     if is_idempotency_token:

@@ -24,7 +24,7 @@ from collections.abc import Mapping
 from tenfold.cluster.access.credential import Credential
 from tenfold.cluster.access.grants import Right
 from tenfold.node.access.machine_rights import check_kv_command
-from tenfold.node.access.table_names import TableNames
+from tenfold.node.access.resource_names import ResourceNames
 from tenfold.proto.gen.blob_pb2 import BlobOp, BlobQuery
 from tenfold.proto.gen.items_pb2 import ItemOp, ItemQuery
 from tenfold.proto.gen.kv_pb2 import KvCommand
@@ -74,7 +74,7 @@ CQL_TABLE_PREFIX = "#cql"
 TABLE_ID = re.compile(r"[0-9a-f]+")
 
 
-async def check_op(credential: Credential, op: TxnOp, tables: TableNames) -> None:
+async def check_op(credential: Credential, op: TxnOp, tables: ResourceNames) -> None:
     """Require the rights that one operation of a transaction needs. Raises DecodeError if it is malformed."""
     match op.layer:
         case "kv":
@@ -95,7 +95,7 @@ async def check_op(credential: Credential, op: TxnOp, tables: TableNames) -> Non
             credential.require_admin(f"an operation of {other}")
 
 
-async def check_query(credential: Credential, query: TxnOp, tables: TableNames) -> None:
+async def check_query(credential: Credential, query: TxnOp, tables: ResourceNames) -> None:
     """Require the rights that a query of a store needs. Raises DecodeError if it is malformed."""
     match query.layer:
         case "queue":
@@ -208,7 +208,7 @@ def _check_group_op(credential: Credential, group: bytes, op: GroupOp) -> None:
         credential.require_admin(f"the group operation {op.kind}")
 
 
-async def _check_item_op(credential: Credential, key: bytes, op: ItemOp, tables: TableNames) -> None:
+async def _check_item_op(credential: Credential, key: bytes, op: ItemOp, tables: ResourceNames) -> None:
     """Require the right on an operation's table, and on its indexes and stream, which the store treats as tables.
 
     `key` is the operation's key, which is the table's name if the operation changes a table's description.
@@ -226,7 +226,7 @@ async def _check_item_op(credential: Credential, key: bytes, op: ItemOp, tables:
         await _require_table_right(credential, right, table, tables)
 
 
-async def _check_description_op(credential: Credential, name: bytes, op: ItemOp, tables: TableNames) -> None:
+async def _check_description_op(credential: Credential, name: bytes, op: ItemOp, tables: ResourceNames) -> None:
     """Check a change of a table's description, which must not claim the id, and thus the items, of another table.
 
     `name` is the table's name. A credential that administers only some tables may delete or put a whole description,
@@ -254,7 +254,7 @@ def _table_id_in(document: bytes, name: bytes) -> str:
     return str(description["TableId"]) if is_valid else ""
 
 
-async def _check_item_query(credential: Credential, key: bytes, query: ItemQuery, tables: TableNames) -> None:
+async def _check_item_query(credential: Credential, key: bytes, query: ItemQuery, tables: ResourceNames) -> None:
     """Require the read right on a query's table, or on all tables if it is not limited to one.
 
     The kinds that read one table are ITEMS, CHANGED (its change stream) and COUNTED (its size). `key` is the query's
@@ -275,7 +275,7 @@ async def _check_item_query(credential: Credential, key: bytes, query: ItemQuery
         await _require_table_right(credential, Right.READ, query.table, tables)
 
 
-async def _require_table_right(credential: Credential, right: Right, stored_name: str, tables: TableNames) -> None:
+async def _require_table_right(credential: Credential, right: Right, stored_name: str, tables: ResourceNames) -> None:
     """Require `right` on a table that is identified by its name in the store.
 
     `stored_name` is the table's id, optionally followed by a slash and a suffix. Grants apply to the names that users

@@ -9,7 +9,7 @@
 - `comparison`: which of the surviving copies differ in their data.
 - `host_survey`, `host_recovery`: the same on one surviving host of `tenfold serve`.
 - `object_view`, `survey_view`: how the commands report what is lost.
-- `postgres`: the SQL databases' part in all three.
+- `own_files`: the part of a service that replicates its own files, in all three.
 
 This code runs in the command's process, not in a node's. It is in this package because it reads and writes the files of
 nodes.

@@ -18,6 +18,7 @@ from tenfold.cluster.formats.key_ring import Ring
 from tenfold.cluster.local.master_keys import parse_ring
 from tenfold.node.backup.file_format import BackupReader, ChunkHeading, MasterKeysHeading, PostgresHeading, ShardHeading
 from tenfold.node.backup.inventory import Inventory
+from tenfold.node.backup.own_files import require_engine
 
 
 @dataclass(slots=True)
@@ -54,6 +55,7 @@ async def verify_contents(reader: BackupReader, scratch: Path | None, on_progres
                 with suppress(ValueError):  # With damaged keys, only the encrypted objects are lost.
                     contents.master_keys = parse_ring(b"".join(data))
             case PostgresHeading():
+                require_engine()
                 contents.postgres_copies += 1
         for _ in data:  # Reading verifies the checksums.
             pass

@@ -28,7 +28,7 @@ from tenfold.cluster.ports import Channel
 from tenfold.cluster.protocols import PROTOCOLS
 from tenfold.cluster.remote.master_keys import exchange_with_majority
 from tenfold.cluster.topology import Topology
-from tenfold.node.backup import postgres
+from tenfold.node.backup import own_files
 from tenfold.node.backup.file_format import (
     Manifest,
     MasterKeysHeading,
@@ -117,7 +117,7 @@ async def create_backup(
             if master_keys:
                 with writer.section(MasterKeysHeading()):
                     writer.write("".join(f"{line}\n" for line in format_ring(master_keys)).encode())
-            has_postgres = await postgres.copy_from_primary(cluster, writer, progress.update)
+            has_postgres = await own_files.copy_from_cluster(cluster, writer, progress.update)
             progress.advance()
     except FileExistsError:
         raise TenfoldError(

@@ -22,7 +22,7 @@ from tenfold.cluster.remote.certified_dial import certified_dial
 from tenfold.cluster.ring.shard_map import data_shards
 from tenfold.cluster.security.host_directory import NODE_FILE, TrustFiles
 from tenfold.cluster.security.succession import locate_successor
-from tenfold.node.backup import postgres
+from tenfold.node.backup import own_files
 from tenfold.node.backup.comparison import compare_copies
 from tenfold.node.backup.recover import Survey, with_lost_objects
 from tenfold.node.backup.survivors import open_stopped_node, read_last_map
@@ -240,4 +240,4 @@ def _examine_folder(shards: list[ShardSurvey], directory: Path, config: NodeConf
 
 
 def _postgres_nodes(directory: Path) -> list[str]:
-    return [directory.name] if postgres.has_data(directory) else []
+    return [directory.name] if own_files.has_data(directory) else []

@@ -33,7 +33,7 @@ from tenfold.cluster.local.master_keys import MasterKeys
 from tenfold.cluster.local.node_client import NodeClient
 from tenfold.cluster.local.shard_survey import ShardSurvey, SurvivingReplica, replicas_of_running_node, survey_shards
 from tenfold.cluster.ports import StateDamaged, StorageFailed
-from tenfold.node.backup import postgres
+from tenfold.node.backup import own_files
 from tenfold.node.backup.chunk_files import ChunkReader
 from tenfold.node.backup.comparison import compare_copies
 from tenfold.node.backup.create import describe_cluster
@@ -148,7 +148,7 @@ def _survey_folders(layout: Layout) -> Survey:
 
 
 def _summarize(layout: Layout, settings: ClusterFile, replicas: list[SurvivingReplica]) -> Survey:
-    postgres_nodes = [node for node in settings.names if postgres.has_data(layout.node_directory(node))]
+    postgres_nodes = [node for node in settings.names if own_files.has_data(layout.node_directory(node))]
     return Survey(survey_shards(settings.shards, replicas), postgres_nodes)
 
 
@@ -299,7 +299,7 @@ async def back_up_survivors(
             report(position, len(reader.holders), "reading the files of large objects")
             await reader.copy(name, writer)
         for node in survey.postgres_nodes:
-            postgres.copy_from_folder(layout.node_directory(node), writer)
+            own_files.copy_from_folder(layout.node_directory(node), writer)
 
 
 def _visit_kept_shards(

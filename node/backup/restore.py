@@ -42,7 +42,7 @@ from tenfold.cluster.protocols import PROTOCOLS
 from tenfold.cluster.ring.ring import shard_of
 from tenfold.cluster.ring.shard_map import data_shards
 from tenfold.cluster.ring.zones import failure_domain, zones_of
-from tenfold.node.backup import postgres
+from tenfold.node.backup import own_files
 from tenfold.node.backup.contents import Contents, verify_contents
 from tenfold.node.backup.file_format import (
     BackupReader,
@@ -229,7 +229,7 @@ class NodeBuilder:
     async def build(self, layout: Layout) -> None:
         """Write the nodes' data into the directory of `layout`. Call `verify` first."""
         nodes = self._nodes
-        voters = postgres.choose_voters(nodes, self._postgres_copies) if self._postgres_copies else []
+        voters = own_files.choose_voters(nodes, self._postgres_copies)
         seeds = ShardSeeds(self.shard_map, voters, time.time())
         for position, node in enumerate(nodes):
             with closing(NodeSeeder(layout.node_directory(node), node, seeds)) as seeder:
@@ -267,7 +267,7 @@ class NodeBuilder:
                 case PostgresHeading():
                     # A single copy goes to every node. Of several copies, each node gets the one at its position.
                     if self._postgres_copies == 1 or postgres_position == position:
-                        postgres.unpack(data, directory)
+                        own_files.unpack(data, directory)
                     postgres_position += 1
             await asyncio.sleep(0)  # Let an interrupt take effect.
 

@@ -16,12 +16,9 @@ from pathlib import Path
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.raft.configuration import Configuration
 from tenfold.cluster.raft.messages import NOBODY, HardState, SnapshotPoint
-from tenfold.cluster.ring.ring import shard_of
-from tenfold.extensions.postgres.engine.lease import STATE_KEY
-from tenfold.node.backup import postgres
+from tenfold.node.backup import own_files
 from tenfold.node.backup.file_format import ShardHeading
 from tenfold.node.engines.database.counters import advance_counters
-from tenfold.node.engines.kv.machine import KvMachine
 from tenfold.node.engines.stream.transactions import advance_producers
 from tenfold.node.engines.two_phase_commit.participant import Participant
 from tenfold.node.replication.state_machine.interface import Stamp
@@ -106,10 +103,8 @@ class ShardSeeds:
         advance_counters(state.view("txn"), Participant, point.index, shard_ms=heading.time_ms, clock_ms=clock_ms)
         advance_producers(state.view("stream"), point.index // INDEXES_PER_PRODUCER)
         data_shard_count = len(self.shard_map.shards) - 1  # Without the metadata shard.
-        holds_postgres_election = heading.shard == shard_of(STATE_KEY.encode(), data_shard_count)
-        if holds_postgres_election:
-            stamp = Stamp(point.index, point.term, heading.time_ms, int(self._now_s * 1000))
-            postgres.restart_election(KvMachine(DEFAULT), state.view("kv"), stamp, self._postgres_voters)
+        stamp = Stamp(point.index, point.term, heading.time_ms, int(self._now_s * 1000))
+        own_files.restart_election(state, heading.shard, data_shard_count, stamp, self._postgres_voters)
         return dict(batch)
 
 

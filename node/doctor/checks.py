@@ -16,17 +16,19 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable
+from functools import partial
 from importlib import import_module, metadata
 from pathlib import Path
 from typing import NamedTuple
 
+from tenfold.cluster import extensions
 from tenfold.cluster.cgroups import usable_memory
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.extensions import Part
 from tenfold.cluster.installation import install_command
 from tenfold.cluster.limits import DEFAULT, FILES_MAX, max_clients_for
 from tenfold.cluster.local.free_ports import free_ports, is_free
 from tenfold.cluster.protocols import STANDARD_PORTS
-from tenfold.extensions.postgres.engine import programs
 
 OK = "ok"
 WARN = "warn"
@@ -99,7 +101,7 @@ def run_checks(directory: Path, nodes: int) -> list[Check]:
         ("fsync", lambda: _check_fsync(existing_directory)),
         ("open files", _check_open_files),
         ("processes", _check_processes),
-        ("postgres", lambda: _check_postgres(directory)),
+        *((name, partial(_check_programs, name, directory)) for name in extensions.having(Part.ENGINE, "programs.py")),
         ("standard ports", _check_standard_ports),
         ("example clients", _check_example_clients),
     ]
@@ -225,13 +227,12 @@ def _check_processes() -> Outcome:
     return OK, "/proc, kill, pause and resume work"
 
 
-def _check_postgres(directory: Path) -> Outcome:
-    """Look for the Postgres that the nodes of the cluster in `directory` would run."""
+def _check_programs(engine: str, directory: Path) -> Outcome:
+    """Look for an engine's external programs, which the nodes of the cluster in `directory` would run."""
     try:
-        installation = programs.find(directory)
+        return OK, import_module(extensions.modules(Part.ENGINE, "programs")[engine]).describe(directory)
     except LookupError as error:
-        return ABSENT, f"only SQL needs it: {error}"
-    return OK, f"version {installation.major} in {installation.folder}"
+        return ABSENT, str(error)
 
 
 def _check_standard_ports() -> Outcome:

@@ -20,7 +20,7 @@ from google.protobuf.message import DecodeError
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX
-from tenfold.node.access.table_names import TableNames
+from tenfold.node.access.resource_names import ResourceNames
 from tenfold.node.engines.cache.native.gateway import SERVICE as CACHE_SERVICE
 from tenfold.node.engines.cache.native.gateway import CacheTicket
 from tenfold.node.engines.features import FEATURE_EARLY_EXPIRY
@@ -66,7 +66,7 @@ class NativeHook:
         past: PastState,
         shards: LocalShards,
         services: Mapping[str, ShardService],
-        tables: TableNames,
+        tables: ResourceNames,
         all_support: Callable[[str], bool],
     ) -> None:
         self._all_support = all_support

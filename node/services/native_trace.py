@@ -15,7 +15,7 @@ from tenfold.cluster.access.keys import SYSTEM_PREFIXES
 from tenfold.cluster.errors import Code
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.formats.dynamodb_values import decode_value
-from tenfold.node.access.table_names import TableNames
+from tenfold.node.access.resource_names import ResourceNames
 from tenfold.node.faults.details import SHAPE_ELEMENTS_MAX, Details, Outcome, counted, render, render_fields
 from tenfold.node.services.operation_names import TABLE_DESCRIPTIONS, NamedOperation
 from tenfold.proto.gen.items_pb2 import ItemAnswer, ItemOp, ItemQuery
@@ -47,7 +47,7 @@ def as_text(resource: str | bytes) -> str:
     return resource if isinstance(resource, str) else resource.decode(errors="replace")
 
 
-async def with_table_names(operations: Iterable[NamedOperation], tables: TableNames) -> list[NamedOperation]:
+async def with_table_names(operations: Iterable[NamedOperation], tables: ResourceNames) -> list[NamedOperation]:
     """Give the operations on items their table as a resource. Raises TenfoldError if the names cannot be read."""
     named: list[NamedOperation] = []
     for name, resources, message in operations:

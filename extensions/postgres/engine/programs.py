@@ -126,3 +126,12 @@ def _first_private_folder(path: Path) -> Path | None:
         if not folder.stat().st_mode & stat.S_IXOTH:
             return folder
     return None
+
+
+def describe(directory: Path) -> str:
+    """Say for `tenfold doctor` which Postgres the cluster in `directory` would run. Raises LookupError if none."""
+    try:
+        installation = find(directory)
+    except LookupError as error:
+        raise LookupError(f"only SQL needs it: {error}") from None
+    return f"version {installation.major} in {installation.folder}"

@@ -11,15 +11,16 @@ them all as revoked.
 from __future__ import annotations
 
 import asyncio
-import json
 from functools import partial
 from typing import TYPE_CHECKING
 
 import structlog
 
+from tenfold.cluster import extensions
 from tenfold.cluster.access.credential import Credential
 from tenfold.cluster.access.grants import parse_grant
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.extensions import Part
 from tenfold.cluster.security.token import hash_certificate
 from tenfold.node.access.named import CredentialChecker
 from tenfold.node.access.table import CredentialTable
@@ -43,15 +44,14 @@ class AccessTasks(BackgroundTasks):
         self.handlers = [("Access", self)]
         self._table = CredentialTable()  # An empty stand-in for a `refresh` that arrives before `run`.
         self._ca_hash = ""
+        self._resource_readers = extensions.load_each(Part.ENGINE, "resource_ids")
 
     async def run(self, host: EngineHost) -> None:
-        """Connect the node's access checks to the stored credentials, and then keep those current until cancelled.
-
-        The checks also get a way to look up tables by id, because rights are granted on the names of tables.
-        """
+        """Connect the node's access checks to the stored credentials, and then keep those current until cancelled."""
         self._table = host.node.access
         self._table.read = partial(_read_credentials, host)
-        host.node.native_guard.tables.read = partial(_read_table_ids_and_names, host)
+        for service, module in self._resource_readers.items():
+            host.node.native_guard.names[service].read = partial(module.read_ids_and_names, host)
         security = host.security
         security.named_credentials = CredentialChecker(self._table)
         self._table.on_revoked = security.recheck_streams
@@ -98,28 +98,6 @@ async def _read_credentials(host: EngineHost) -> list[Credential]:
         Credential(stored.name, stored.secret, map(parse_grant, stored.grants), stored.session_key)
         for stored in await client.access.read_stored()
     ]
-
-
-async def _read_table_ids_and_names(host: EngineHost) -> list[tuple[str, str]]:
-    """Return the id and the name of every table of items (as in DynamoDB).
-
-    The internal table TABLES has one JSON description per table, with the table's name as its partition key. It is
-    scanned page by page in each shard.
-    """
-    items = (await host.client()).items
-    from tenfold.extensions.items.client import query  # Imported late, because most nodes never load the client.
-    from tenfold.extensions.items.client.schema import TABLES
-
-    tables = []
-    for shard in items.shards:
-        after = b""
-        while True:
-            page = await items.ask(query(TABLES, after, all=True), shard=shard)
-            tables += [(json.loads(row.document)["TableId"], row.partition.decode()) for row in page.items]
-            if not page.HasField("last"):
-                break
-            after = page.last.partition
-    return tables
 
 
 TASKS_CLASS = AccessTasks

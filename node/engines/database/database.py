@@ -24,8 +24,15 @@ from tenfold.cluster import extensions
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.extensions import Part
 from tenfold.cluster.ports import ReadView
-from tenfold.node.engines.database.batched_migrations import BatchedMigration
-from tenfold.node.engines.database.migrations import CREATE_VERSION_TABLE, list_tables, migrate, tables_created_by
+from tenfold.node.engines.database import discards
+from tenfold.node.engines.database.batched_migrations import CREATE_POSITIONS, BatchedMigration
+from tenfold.node.engines.database.migrations import (
+    CREATE_VERSION_TABLE,
+    list_applied,
+    list_tables,
+    migrate,
+    tables_created_by,
+)
 from tenfold.node.engines.database.outbox import OutboxReader
 from tenfold.node.engines.database.wipe import SELECT_TABLES, delete_rows
 from tenfold.proto.gen.txn_pb2 import Txn, TxnAnswer, TxnOp, TxnQuery
@@ -261,7 +268,30 @@ class Database:
                 continue
             tables = tables_created_by(store.schema, *store.changes).keys() - store.kept_tables - {"sqlite_sequence"}
             queries += [(f"data of the service {name}", f'SELECT 1 FROM "{table}"') for table in tables]
-        return {kind for kind, query in queries if self.sql(f"{query} LIMIT 1").fetchall()}
+        kinds = {kind for kind, query in queries if self.sql(f"{query} LIMIT 1").fetchall()}
+        if service := self.find_orphaned_rows():
+            kinds.add(f"data of the service {service}")
+        return kinds
+
+    def find_orphaned_rows(self) -> str:
+        """Describe a table that has rows although its store is not installed, or return "" if there is none."""
+        migrations = {migration.name for store in self.stores.values() for migration in store.batched_migrations}
+        missing = sorted(list_applied(self._connection) - STORE_NAMES - migrations - {"txn"})
+        if not missing:
+            return ""
+        known = set(tables_created_by(*self._own_scripts))
+        for store in self.stores.values():
+            scripts = (migration.script for migration in store.batched_migrations)
+            known.update(tables_created_by(store.schema, *store.changes, *scripts))
+        for (table,) in self.sql(SELECT_TABLES).fetchall():
+            if table not in known and self.sql(f'SELECT 1 FROM "{table}" LIMIT 1').fetchall():
+                return f"{' or '.join(missing)} (the table {table})"  # The database does not record a table's store.
+        return ""
+
+    @property
+    def _own_scripts(self) -> tuple[str, ...]:
+        """The SQL that creates the tables which belong to no store."""
+        return self.schema, CREATE_VERSION_TABLE, CREATE_POSITIONS, discards.CREATE_TABLE
 
     def snapshot_tables(self) -> list[str]:
         """Return the tables that a snapshot holds, in the order in which they are restored.

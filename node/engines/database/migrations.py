@@ -23,6 +23,11 @@ def list_tables(connection: apsw.Connection) -> dict[str, str]:
     return dict(connection.execute(SELECT_TABLES))
 
 
+def list_applied(connection: apsw.Connection) -> set[str]:
+    """Return the names of the stores that have tables here, and of the batched migrations that have begun."""
+    return {name for (name,) in connection.execute("SELECT name FROM layer")}
+
+
 def migrate(
     connection: apsw.Connection, name: str, scripts: Sequence[str], existing_tables: Mapping[str, str] | None = None
 ) -> None:

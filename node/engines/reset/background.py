@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import structlog
@@ -22,6 +23,7 @@ from tenfold.node.engines.background import BackgroundTasks, log_and_skip_errors
 from tenfold.node.engines.host import EngineHost
 from tenfold.node.engines.reset.driver import ResetDriver
 from tenfold.node.engines.reset.hook import NotRestorable, ResetHook, WipeBlocked
+from tenfold.node.engines.reset.orphans import find_orphaned_files, find_orphaned_rows
 from tenfold.node.engines.reset.preparation import Preparation
 from tenfold.node.engines.reset.shards import ShardWiper, commit_as_leader
 from tenfold.node.engines.reset.snapshots import Snapshots
@@ -233,11 +235,13 @@ class ResetService:
         async def store_mark(replica: Replica) -> None:
             with suppress(TenfoldError):  # The driver calls again.
                 await commit_as_leader(replica, replica.core.term, RESET_SERVICE, reset_pb2.ShardWipe(barrier=mark))
+                reply.missing_service = reply.missing_service or find_orphaned_rows(replica)
                 reply.shards.append(replica.shard)
 
         await node.map.update(request.map)
         self.barrier.update()
         if request.marks_shards:
+            reply.missing_service = find_orphaned_files(Path())  # The node's directory is the working directory.
             replicas = (replica for replica in node.shards.led_replicas() if replica.shard != META_SHARD)
             await asyncio.gather(node.map.persist(), *map(store_mark, replicas))
         return reply

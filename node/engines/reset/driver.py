@@ -21,7 +21,7 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
 from typing import Any, Protocol
 
-from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.errors import Code, TenfoldError, missing_extension
 from tenfold.cluster.node_address import NodeAddress
 from tenfold.cluster.ports import Channel, ChannelBroken
 from tenfold.cluster.raft.quorum import majority
@@ -104,7 +104,10 @@ class ResetDriver:
         return f"these shards have no reachable majority: {', '.join(unavailable)}" if unavailable else ""
 
     async def mark_shards(self, shard_map: ShardMap) -> str:
-        """Raise the map's barrier on every responsive node, and store it in every shard. Return "" or the obstacle."""
+        """Raise the map's barrier on every responsive node, and store it in every shard. Return "" or the obstacle.
+
+        Raises ConditionFailed if a node has orphaned data (see orphans.py).
+        """
         request = UpdateBarrierRequest(map=shard_map, marks_shards=True)
         remaining = set(range(1, self._host.node.shards.data_shards + 1))
         with suppress(TimeoutError):
@@ -112,6 +115,8 @@ class ResetDriver:
                 while True:
                     async with aclosing(self._call_all_nodes(request)) as replies:
                         async for reply in replies:
+                            if reply.missing_service:
+                                raise missing_extension("the cluster", reply.missing_service)
                             remaining -= set(reply.shards)
                     if not remaining:
                         break

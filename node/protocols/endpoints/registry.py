@@ -16,6 +16,8 @@ Protocols and engines are discovered by their files (see cluster/extensions.py):
 - A protocol's `protocol.json` lists the services of a protocol and the environment variables of its clients.
 - Its `endpoint.py` defines `open_endpoint(endpoints, sockets)`, which accepts connections with
   `listeners.listen`. It returns a function that stops accepting and finishes the requests in progress.
+- Its `standing_hook.py` defines `create_hooks(settings)`, if a reset concerns the protocol even before it has started.
+  It returns `ResetHook`s by name.
 - An engine's `programs.py` defines `find`, if the protocol needs programs on the host. It raises a LookupError
   that says what to install.
 - Its `background.py` defines `TASKS_CLASS`, if the engine has tasks that run from the start of the node
@@ -38,7 +40,6 @@ import structlog
 from tenfold.cluster import extensions
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.extensions import Part
-from tenfold.cluster.local.aws_fallback import parse_aws_fallback
 from tenfold.cluster.local.cluster_file import HOST
 from tenfold.cluster.local.free_ports import reserve_on_ipv6
 from tenfold.cluster.node_address import find_mismatch, recipient_of
@@ -48,7 +49,6 @@ from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX, PROTOCOLS, STAN
 from tenfold.cluster.security.addresses import canonical_host, join_address, split_address
 from tenfold.cluster.security.closed_clients import delay_closes
 from tenfold.cluster.security.listening import bind_and_listen, resolve_family
-from tenfold.extensions.aws.protocols.aws_fallback.reset import FallbackReset
 from tenfold.node.app import Node
 from tenfold.node.engines.background import BackgroundTasks
 from tenfold.node.engines.host import Parts
@@ -156,12 +156,11 @@ class Endpoints:
         self.node: Node  # `open` sets this and `faults`
         self.faults: NodeFaults
         self._backgrounds: dict[str, BackgroundTasks] = {
-            name: importlib.import_module(module).TASKS_CLASS()
-            for name, module in extensions.modules(Part.ENGINE, "background").items()
+            name: module.TASKS_CLASS() for name, module in extensions.load_each(Part.ENGINE, "background").items()
         }
         self.reset_hooks: dict[str, ResetHook] = dict(self._backgrounds)
-        if settings.aws_fallback:  # The emulator may have data before this node has had an AWS request.
-            self.reset_hooks["aws-fallback"] = FallbackReset(parse_aws_fallback(settings.aws_fallback))
+        for module in extensions.load_each(Part.PROTOCOL, "standing_hook").values():
+            self.reset_hooks |= module.create_hooks(settings)
         self.parts = Parts(self._backgrounds.values())
         self._start_ended = {name: asyncio.Event() for name in self._sockets}
         """For each protocol: set once the attempt to start it has ended, whether or not it succeeded."""

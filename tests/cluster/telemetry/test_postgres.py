@@ -2,7 +2,7 @@
 
 import pytest
 
-from tenfold.cluster.telemetry.postgres import PrimaryTracker
+from tenfold.extensions.postgres.telemetry import PrimaryTracker
 from tenfold.proto.gen.telemetry_pb2 import TelemetryReply
 
 LOST = "Postgres lost its primary on n1, which broke 5 connections (open at the last poll)"

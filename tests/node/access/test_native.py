@@ -69,7 +69,7 @@ async def send(sender, *subs, reply=None):
         return [(table_id, name) for name, table_id in TABLE_IDS.items()]
 
     guard = NativeGuard()
-    guard.tables.read = read_tables
+    guard.names["items"].read = read_tables
     return served, (await guard.call(sender, CallRequest(requests=subs), serve)).replies
 
 

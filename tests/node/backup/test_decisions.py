@@ -9,8 +9,8 @@ from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.local.shard_survey import ShardSurvey, SurvivingReplica
 from tenfold.cluster.raft.configuration import Configuration
 from tenfold.cluster.topology import parse_topology
+from tenfold.extensions.postgres.engine import backup as postgres
 from tenfold.extensions.postgres.engine.election import majority
-from tenfold.node.backup import postgres
 from tenfold.node.backup.file_format import Manifest
 from tenfold.node.backup.freeze import find_current_leader
 from tenfold.node.backup.restore import NewSize, plan_cluster

@@ -28,7 +28,9 @@ def test_every_row_of_a_new_store_is_data_unless_a_reset_keeps_it():
     database = Participant(apsw.Connection(":memory:"))
     schema = "CREATE TABLE tokens(n INTEGER PRIMARY KEY AUTOINCREMENT); CREATE TABLE serial(n)"
     database.sql(f"{schema}; INSERT INTO serial VALUES(1)")
-    database.stores["limiter"] = SimpleNamespace(schema=schema, changes=(), kept_tables=("serial",), data_queries=None)
+    database.stores["limiter"] = SimpleNamespace(
+        schema=schema, changes=(), batched_migrations=(), kept_tables=("serial",), data_queries=None
+    )
     assert database.find_data() == set()
     database.sql("INSERT INTO tokens VALUES(NULL)")
     assert database.find_data() == {"data of the service limiter"}

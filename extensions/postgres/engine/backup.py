@@ -28,15 +28,18 @@ import msgspec
 from tenfold.client.clusters import create_client
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.handle import ClusterHandle
+from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.local.local_cluster import LocalCluster
-from tenfold.cluster.ports import ChannelBroken, View
+from tenfold.cluster.ports import ChannelBroken
 from tenfold.extensions.postgres.engine.base_backup import PIECE_BYTES, read_base_backup
 from tenfold.extensions.postgres.engine.election import State
 from tenfold.extensions.postgres.engine.lease import LEASE_KEY, STATE_KEY
 from tenfold.extensions.postgres.engine.programs import DATA, FOLDER
 from tenfold.node.backup.file_format import BackupWriter, PostgresHeading
 from tenfold.node.backup.stalls import until_stalled
-from tenfold.node.replication.state_machine.interface import Stamp, StateMachine
+from tenfold.node.engines.kv.machine import KvMachine
+from tenfold.node.replication.state_machine.interface import Stamp
+from tenfold.node.storage.view import ShardState
 from tenfold.proto.gen.cluster_pb2 import BaseBackupRequest
 from tenfold.proto.gen.kv_pb2 import KvCommand, KvGet, KvOp, KvQuery
 
@@ -132,11 +135,6 @@ class _SectionOutput(io.RawIOBase):
         return len(data)
 
 
-def has_data(node_directory: Path) -> bool:
-    """Return whether a node's folder holds a Postgres data directory."""
-    return (node_directory / DATA / "PG_VERSION").exists()
-
-
 def copy_from_folder(node_directory: Path, writer: BackupWriter) -> None:
     """Add a section with the Postgres data directory of a node whose server is not running."""
 
@@ -214,13 +212,14 @@ def choose_voters(nodes: Sequence[str], copy_count: int) -> list[str]:
     return [*nodes[:copy_count], *(f"lost{number}" for number in range(1, copy_count))]
 
 
-def restart_election(machine: StateMachine, view: View, stamp: Stamp, voters: Sequence[str]) -> None:
-    """Replace the election state in a restored key-value shard. Without `voters`, Postgres starts with no data.
+def restart_election(shard: ShardState, stamp: Stamp, voters: Sequence[str]) -> None:
+    """Replace the election state in the restored shard that has STATE_KEY. Without `voters`, Postgres starts empty.
 
     `voters` are the nodes that vote for the first primary. The old primary's lease is deleted, and the term is raised
-    by TERM_JUMP. `machine` applies the change to the shard's `view`, as if in a log entry with the index and time of
-    `stamp`.
+    by TERM_JUMP. The change is applied as if in a log entry with the index and time of `stamp`.
     """
+    machine = KvMachine(DEFAULT)
+    view = shard.view("kv")
     machine.load(view)
     (stored,) = machine.query(KvQuery(get=KvGet(keys=[STATE_KEY.encode()])), view, stamp.time_ms).items
     ops = [KvOp(kind=KvOp.DELETE, key=LEASE_KEY.encode())]

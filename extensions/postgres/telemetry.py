@@ -87,3 +87,6 @@ def _loss_event(time_s: float, node: str, connections: int) -> Event:
 def _recovery_event(time_s: float, node: str, lost_primary: str) -> Event:
     name = POSTGRES_PRIMARY_BACK if node == lost_primary else POSTGRES_FAILED_OVER
     return create_event(time_s, node, Category.FAILOVER, name, {"previous": lost_primary})
+
+
+TRACKERS = {"postgres": PrimaryTracker}

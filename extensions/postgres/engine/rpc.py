@@ -28,3 +28,6 @@ class BaseBackupService:
             async for piece in pieces:
                 yield BaseBackupPiece(data=piece)
         yield BaseBackupPiece(last=True)
+
+
+HANDLERS = (("PostgresBackup", BaseBackupService()),)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import structlog
 
-from tenfold.cluster.local.aws_fallback import CANNOT_RESET, reset_fallback
+from tenfold.cluster.local.aws_fallback import CANNOT_RESET, parse_aws_fallback, reset_fallback
+from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.node.engines.reset.hook import Lifetime, NotRestorable, ResetHook, SavedState, WipeBlocked
 
 log = structlog.get_logger("aws")
@@ -31,3 +32,8 @@ class FallbackReset(ResetHook):
             log.warning("the AWS fallback is not running, so it was not reset", url=self._url)
         except OSError as error:
             raise WipeBlocked(f"the AWS fallback at {self._url} does not answer: {error}") from None
+
+
+def create_hooks(settings: ProtocolSettings) -> dict[str, ResetHook]:
+    """Return the hook from the node's start, because the emulator may have data before the first AWS request."""
+    return {"aws-fallback": FallbackReset(parse_aws_fallback(settings.aws_fallback))} if settings.aws_fallback else {}
