@@ -8,7 +8,7 @@ READY := $(VENV)/.ready
 SEEDS ?= 1 2 3 4 5 6 7 8 9 10
 NIGHT ?= 60m
 JOBS ?= 2
-FUZZ ?= $(basename $(notdir $(wildcard tests/fuzz/targets/*.py)))
+FUZZ ?= $(basename $(notdir $(wildcard tests/fuzz/targets/*.py tests/extensions/*/fuzz/*.py)))
 FUZZ_SECONDS ?= 600
 NEWEST_PYTHON := 3.14
 # The quick tests use about 150 s. The set-up and the collection need another 90, and two cores have 360 in three minutes.

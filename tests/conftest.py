@@ -5,6 +5,7 @@ import os
 import random
 import signal
 import zlib
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -13,7 +14,6 @@ from xdist.scheduler import LoadScopeScheduling
 
 from tenfold.client import client as client_module
 from tenfold.cluster.wire.core_settings import add_core_settings
-from tenfold.extensions.postgres.engine.programs import find
 from tests.seeded_clients import SeededRandomModule
 
 add_core_settings(os.environ)  # Some tests run a node's server in this process.
@@ -42,7 +42,10 @@ EXPERIMENTS = frozenset({"test_bench", "test_chaos", "test_damage", "test_sql"})
 """Modules of tests/process that put a cluster under load or faults, and need most of the machine."""
 
 GROUPS = {
-    **dict.fromkeys(("protocols/test_clients", "postgres/test_proxy", "zookeeper/test_failover"), "experiments"),
+    **dict.fromkeys(
+        ("whole_product/test_clients", "postgres/protocols/test_proxy", "zookeeper/protocols/test_failover"),
+        "experiments",
+    ),
     **{f"process/{stem}": "experiments" for stem in EXPERIMENTS},
     **{
         f"process/{stem}": "commands"
@@ -68,9 +71,10 @@ GROUPS = {
     "bench/internal/test_space": "commands",
     "examples/test_experiments": "commands",
 }
-"""The group of each module that starts real clusters. Other modules of tests/process are spread over `PROCESS_GROUPS`.
+"""The group of each module that starts real clusters, by the end of its path.
 
-The tests of one group run one after the other, because too many clusters at once would starve each other of CPU.
+Other modules in a folder `process` are spread over `PROCESS_GROUPS`. The tests of one group run one after the other,
+because too many clusters at once would starve each other of CPU.
 """
 
 PROCESS_GROUPS = ("process-1", "process-2", "process-3")
@@ -175,6 +179,16 @@ def pytest_make_collect_report(collector):
     return _fail_skip_in_ci(report)
 
 
+@cache
+def group_of(module):
+    """Return the group of a test file, given by its path in the repository, or None if it has none."""
+    for end, group in GROUPS.items():
+        if module.endswith(f"/{end}.py"):
+            return group
+    *_, folder, stem = module.removesuffix(".py").split("/")
+    return PROCESS_GROUPS[zlib.crc32(stem.encode()) % len(PROCESS_GROUPS)] if folder == "process" else None
+
+
 class GroupScheduler(LoadScopeScheduling):
     """Sends each group, and each other module, to one worker, so that its shared fixtures are built once.
 
@@ -183,11 +197,9 @@ class GroupScheduler(LoadScopeScheduling):
 
     def _split_scope(self, nodeid):
         module = nodeid.partition("::")[0]
-        *_, folder, stem = module.removesuffix(".py").split("/")
-        if stem == "test_seeds":  # These sweeps share nothing, and are too slow for one worker.
+        if module.endswith("/test_seeds.py"):  # These sweeps share nothing, and are too slow for one worker.
             return nodeid
-        process_group = PROCESS_GROUPS[zlib.crc32(stem.encode()) % len(PROCESS_GROUPS)]
-        return GROUPS.get(f"{folder}/{stem}", process_group if folder == "process" else module)
+        return group_of(module) or module
 
     def _assign_work_unit(self, node):
         """Start a group whenever there is room. Each takes minutes, so a late one would run on with a core idle."""
@@ -204,15 +216,6 @@ class GroupScheduler(LoadScopeScheduling):
 
 def pytest_xdist_make_scheduler(config, log):
     return GroupScheduler(config, log)
-
-
-@pytest.fixture(scope="session")
-def postgres(tmp_path_factory):
-    """The host's Postgres programs. The test is skipped if they are not installed."""
-    try:
-        return find(tmp_path_factory.mktemp("no-cluster"))
-    except LookupError as error:
-        pytest.skip(str(error))
 
 
 @pytest.fixture

@@ -5,7 +5,6 @@ import re
 
 import pytest
 
-from tenfold.extensions.items import client as items
 from tests.process import surface
 from tests.process.releases import COMMITS, folder_of
 
@@ -145,11 +144,3 @@ def test_every_released_protobuf_field_keeps_its_number_and_type(release):
 def test_the_comparison_of_signatures_finds_breaks(function, compatible):
     old = surface.describe_function(lambda key, value=1, *, ttl=None: None)
     assert (list(python_breaks(old, surface.describe_function(function))) == []) is compatible
-
-
-def test_an_old_keyword_has_the_effect_of_its_successor():
-    target, values = (items.CHECK, "table", b"key"), {":a": {"N": "1"}}
-    expected = items.op(*target, placeholders=values, return_old_on_failure=True)
-    assert items.op(*target, given=values, told=True) == expected != items.op(*target)
-    with pytest.raises(TypeError, match="pass only `placeholders`"):
-        items.op(*target, given=values, placeholders=values)

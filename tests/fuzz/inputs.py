@@ -1,15 +1,22 @@
-"""What the fuzz targets share. A target is a module in `targets/` with these members:
+"""What the fuzz targets share. A target is a module in `targets/` or `tests/extensions/NAME/fuzz/` with these members:
 
 - `check(data)` raises if a property of the parser does not hold for these bytes.
 - `seeds()` returns valid inputs, and `DICTIONARY` lists tokens of the format.
 - `INPUT_BYTES_MAX` limits the inputs that the fuzzer makes.
+- `FINDINGS`, if there are any, has the inputs that once broke a property, by their descriptions.
 """
 
 import random
 import zlib
 from pathlib import Path
 
-TARGET_NAMES = sorted(path.stem for path in (Path(__file__).parent / "targets").glob("*.py"))
+ROOT = Path(__file__).parents[2]
+TARGET_MODULES = {
+    path.stem: ".".join(path.relative_to(ROOT).with_suffix("").parts)
+    for pattern in ("tests/fuzz/targets/*.py", "tests/extensions/*/fuzz/*.py")
+    for path in ROOT.glob(pattern)
+}
+TARGET_NAMES = sorted(TARGET_MODULES)
 
 
 def cut_into_pieces(data):

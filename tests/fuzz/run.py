@@ -15,7 +15,7 @@ import time
 import traceback
 from pathlib import Path
 
-from tests.fuzz.inputs import TARGET_NAMES
+from tests.fuzz.inputs import TARGET_MODULES, TARGET_NAMES
 
 INPUT_CPU_S_MAX = 1.0
 """The shortest election timeout: a parser that takes longer can cost a node its leaderships."""
@@ -97,7 +97,7 @@ def main():
     import atheris
 
     with atheris.instrument_imports(include=["tenfold"]):
-        target = importlib.import_module(f"tests.fuzz.targets.{arguments.target}")
+        target = importlib.import_module(TARGET_MODULES[arguments.target])
     folder = arguments.out / arguments.target
     write_corpus(target, folder)
     for seed in target.seeds()[:1]:

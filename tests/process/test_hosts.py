@@ -24,7 +24,7 @@ pytestmark = pytest.mark.alone  # Three hosts, their Postgres servers and four p
 SLOWEST_CLIENTS = ("sqs", "redis_workers", "s3")
 """These start first, so that the others run while they wait."""
 CLIENTS = sorted(
-    (REPOSITORY / "tests/node/protocols/clients").glob("*.py"),
+    (REPOSITORY / "tests/extensions/whole_product/clients").glob("*.py"),
     key=lambda path: (path.stem not in SLOWEST_CLIENTS, path.stem),
 )
 PROGRAMS_AT_ONCE = 4

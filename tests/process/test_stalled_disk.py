@@ -2,33 +2,16 @@
 
 import asyncio
 import os
-from contextlib import asynccontextmanager, suppress
 
-import psycopg
 import pytest
 import redis.asyncio
 
 from tenfold.client.client import Client
-from tenfold.cluster.faults.kinds import Kind
-from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.local.local_cluster import LocalCluster
-from tests.extensions.postgres.process.postgres_primary import find_primary
+from tests.process.hanging_disk import HANG_S, WITHIN_S, hanging_disk
 
-WITHIN_S = 30
-"""Far longer than a failover on a busy host, and far shorter than the hang."""
-HANG_S = 120
 NAMES = [f"name{number}" for number in range(8)]
 """Enough keys, queues and topics for some to be in each shard."""
-
-
-@asynccontextmanager
-async def hanging_disk(cluster, node, *, blocks_loop=False):
-    await cluster.faults.add(Rule(Kind.SLOW_DISK, (node,), amount_s=HANG_S, blocking_s=HANG_S if blocks_loop else 0))
-    try:
-        async with asyncio.timeout(WITHIN_S):
-            yield
-    finally:
-        await cluster.kill(node)  # A graceful stop would wait for the disk.
 
 
 async def trouble_of(cluster, node):
@@ -102,25 +85,3 @@ async def test_redis_is_served_on_old_and_new_connections():
                     async with redis.asyncio.from_url(url) as new:
                         await new.incr("counter")
                 assert await old.get("counter") == b"21"
-
-
-@pytest.mark.extended
-@pytest.mark.usefixtures("postgres")
-async def test_the_postgres_primary_leaves_a_node_whose_disk_hangs():
-    async with LocalCluster(nodes=3, shards=1, protocols=["sql"]) as cluster:
-
-        async def execute(statement):
-            async with await psycopg.AsyncConnection.connect(cluster.env()["DATABASE_URL"], autocommit=True) as session:
-                return (await session.execute(statement)).rowcount
-
-        await execute("create table rows as select 1 as number")
-        while any(status.reply.behind for status in await cluster.status()):
-            await asyncio.sleep(0.1)
-        stalled = await find_primary(cluster)
-        async with hanging_disk(cluster, stalled):
-            while await find_primary(cluster) == stalled:
-                await asyncio.sleep(0.1)
-            while True:
-                with suppress(psycopg.OperationalError):
-                    assert await execute("update rows set number = 2") == 1
-                    break

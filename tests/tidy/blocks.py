@@ -9,7 +9,6 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
-from tenfold.extensions.postgres.engine import programs
 from tests.tidy import tree
 
 BLOCK = re.compile(
@@ -37,8 +36,12 @@ def runnable():
 
 def can_run(code, directory):
     """Return False for an example of SQL if the host has no Postgres."""
+    if "tenfold sql" not in code:
+        return True
+    from tenfold.extensions.postgres.engine import programs  # The core's quick tests import this module.
+
     with contextlib.suppress(LookupError):
-        return "tenfold sql" not in code or bool(programs.find(directory))
+        return bool(programs.find(directory))
     return False
 
 

@@ -6,16 +6,10 @@ from types import SimpleNamespace
 import pytest
 
 from tenfold import compose
-from tenfold.chaos.nemesis.catalog import FAULTS
-from tenfold.chaos.selftest.sim.faults import schedule
 from tenfold.client.cli import overview
 from tenfold.client.cli.cluster.targets import resolve_roles
 from tenfold.client.cli.commands.fault import _warn_about_missing_units
 from tenfold.client.cli.output import Failure, run_app
-from tenfold.cluster.faults import commands as fault_commands
-from tenfold.cluster.renamed import standard_fault_name
-from tenfold.extensions.explorer.runtime import selection
-from tenfold.extensions.explorer.runtime.experiment import FAULT_NAMES
 from tests.client.cli.command_tree import COMMANDS, parse
 
 
@@ -93,25 +87,6 @@ def test_the_advice_names_commands_that_exist():
 def test_a_missing_cluster_is_not_blamed_on_an_option_that_was_not_typed(line, run, tmp_path):
     assert run(line) == (64, f"error: {tmp_path}/.tenfold contains no cluster; `tenfold up` creates one")
     assert f"`tenfold up --dir {tmp_path}/other`" in run(f"{line} --dir other")[1]
-
-
-def test_the_table_of_faults_agrees_with_what_each_command_accepts():
-    accepted = {
-        fault_commands.BY_HAND: {*COMMANDS["tenfold fault"].commands} - {"list", "hits", "remove"},
-        fault_commands.EXPLORE: {*selection.NAMES} - {selection.DEFAULT},
-        fault_commands.TEST: {*FAULT_NAMES},
-        fault_commands.RUN: {*FAULTS},
-        fault_commands.SIMULATE: {*map(standard_fault_name, schedule.ALL_KINDS), "damage", "members"},
-    }
-    advised = fault_commands.FAULTS_BY_COMMAND
-    newer_faults = FAULTS.keys() - {name for faults in advised.values() for name in faults}
-    for command, faults in accepted.items():
-        assert set(advised[command]) == faults - newer_faults, command
-
-
-def test_exploration_keeps_the_released_meaning_of_kill_and_pause():
-    choices = selection.parse_selection("kill,kill:n1,pause", ["n1"], ["n1"]).choices
-    assert list(map(str, choices)) == ["crash", "crash:n1", "stall"]
 
 
 def test_durations_with_a_range_or_with_words_accept_units():

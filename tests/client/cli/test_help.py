@@ -1,35 +1,19 @@
-"""Every command and parameter has a help text, old names still work, and the reference is checked against the code."""
+"""Every command and parameter has a help text, and old names still work."""
 
-import inspect
 import re
 
 import pytest
 
-from docs.generate import __main__ as generator
-from tenfold import LocalCluster, SyncLocalCluster, compose
+from tenfold import LocalCluster, compose
 from tenfold.chaos.selftest.service import CORE_SERVICES
-from tenfold.client.cache import Cache, SyncCache
 from tenfold.client.cli.output import run_app
-from tenfold.client.lock.held import Held
-from tenfold.client.queue import Queue, SyncQueue
-from tenfold.client.stream import Stream
 from tenfold.client.stream.group import OwnedPartition
-from tenfold.client.transaction import SyncTransaction, Transaction
-from tenfold.client.txn.coordinator import Coordinator
 from tenfold.cluster import renamed
 from tenfold.cluster.errors import InvalidArgument
-from tenfold.extensions.edge.client import Edge
 from tenfold.proto.gen.stream_group_pb2 import GroupPart
-from tests.client.cli.command_tree import COMMANDS, parse
-from tests.tidy import tree
+from tests.client.cli.command_tree import COMMANDS, get_help, parse
 
 SENTENCES = re.compile(r"[A-Z].*\.", re.DOTALL)
-
-
-def get_help(path, capsys):
-    arguments = [*path.split()[1:], "--help"]
-    assert run_app(compose(arguments), arguments, "tenfold") == 0
-    return capsys.readouterr().out
 
 
 def test_every_command_and_parameter_has_a_help_text():
@@ -40,7 +24,7 @@ def test_every_command_and_parameter_has_a_help_text():
     assert not [name for name, text in texts.items() if not SENTENCES.fullmatch(text or "")]
 
 
-@pytest.mark.parametrize("command", ["", "up", "kv", "search", "sql", "chaos run", "chaos nemesis", "queue create"])
+@pytest.mark.parametrize("command", ["", "up", "kv", "chaos run", "chaos nemesis", "queue create"])
 def test_a_flag_shows_no_type(command, capsys):
     help_text = get_help(f"tenfold {command}", capsys)
     assert "--help" in help_text and "<bool>" not in help_text
@@ -97,34 +81,6 @@ def test_an_old_command_is_hidden_and_takes_the_same_parameters(name):
     assert [parameter.opts for parameter in old.params] == [parameter.opts for parameter in new.params]
 
 
-def test_the_python_api_has_both_names():
-    classes = {
-        "LocalCluster": (LocalCluster, SyncLocalCluster),
-        "Cache": (Cache, SyncCache),
-        "Queue": (Queue, SyncQueue),
-        "Transaction": (Transaction, SyncTransaction),
-    }
-    for method in renamed.METHODS:
-        asynchronous, blocking = classes[method.where]
-        assert getattr(asynchronous, method.old) is getattr(asynchronous, method.new)
-        assert getattr(blocking, method.old, None) is getattr(blocking, method.new, None)
-    functions = {
-        "LocalCluster": LocalCluster,
-        "LocalCluster.rolling_restart": LocalCluster.rolling_restart,
-        "Cache.configure": Cache.configure,
-        "Queue.send": Queue.send,
-        "Stream.create": Stream.create,
-        "Stream.change": Stream.change,
-        "Edge.apply": Edge.apply,
-        "Held.when_lost": Held.when_lost,
-        "OwnedPartition": OwnedPartition,
-        "Client.txn.run": Coordinator.run,
-    }
-    for argument in renamed.ARGUMENTS:
-        for where in argument.where.split(", "):
-            assert {argument.old, argument.new} <= inspect.signature(functions[where]).parameters.keys()
-
-
 def test_a_required_argument_is_passed_by_position_or_under_one_of_its_names():
     part = GroupPart()
     assert OwnedPartition(part, 7, 0.0).committed_offset == 7
@@ -146,26 +102,8 @@ def test_an_argument_is_passed_under_one_of_its_names():
         LocalCluster(protocols=["redis"], doors=["s3"])
 
 
-@pytest.mark.long
-def test_an_outdated_reference_page_fails_the_check(tmp_path, capsys):
-    assert generator.main([], tmp_path) == 0
-    assert generator.main(["--check"], tmp_path) == 0
-    page = tmp_path / "reference/limits.md"
-    page.write_text(page.read_text().replace("**4 KiB**", "**8 KiB**"))
-    assert generator.main(["--check"], tmp_path) == 1
-    assert "out of date: reference/limits.md;" in capsys.readouterr().err
-
-
 def test_a_misspelled_option_gets_no_old_name_as_a_suggestion(capsys):
     arguments = ["up", "--node", "3"]
     assert run_app(compose(arguments), arguments, "tenfold") == 64
     message = capsys.readouterr().err
     assert "--nodes" in message and "--open" not in message
-
-
-def test_the_help_lists_users_benchmarks_and_the_contributors_guide_all_others(capsys):
-    in_help = re.findall(r"^  ([a-z-]+)  ", get_help("tenfold bench", capsys), re.MULTILINE)
-    assert in_help == ["load", "scale", "replication", "failover", "quorums", "compare", "diff"]
-    section = tree.read("CONTRIBUTING.md").partition("## Benchmarks")[2].partition("\n## ")[0]
-    hidden = set(COMMANDS["tenfold bench"].commands) - {*in_help, "peers"}
-    assert hidden == set(re.findall(r"`([a-z][a-z-]+)`", section))

@@ -13,9 +13,7 @@ from tenfold.cluster.faults.controller import Faults
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.faults.signatures import FaultMethods
-from tenfold.cluster.faults.targets import PROTOCOL_NAMES, behaviours_of, operations_for
-from tenfold.extensions.explorer.runtime.experiment import Fault
-from tenfold.extensions.explorer.runtime.experiment_file import Overrides, format_timeline_entry, read_experiment
+from tenfold.cluster.faults.targets import behaviours_of, operations_for
 
 
 @pytest.mark.parametrize(
@@ -36,21 +34,6 @@ from tenfold.extensions.explorer.runtime.experiment_file import Overrides, forma
 def test_an_impossible_fault_is_refused_by_name(inject, message):
     with pytest.raises(InvalidArgument, match=message):
         inject(Faults({}))
-
-
-@pytest.mark.parametrize("protocol", PROTOCOL_NAMES)
-def test_every_behaviour_is_explained_and_survives_an_experiment_file(protocol, tmp_path):
-    assert all(behaviour.effect and behaviour.source for behaviour in faults_file(protocol).behaviour)
-    faults = [
-        Fault(row.fault.value, protocol, mode=row.mode, code=row.code, applied=row.applied)
-        for row in behaviours_of(protocol)
-    ]
-    rules = [fault.to_rule(protocol, 1) for fault in faults]
-    assert all(rule.clause and rule.remedy for rule in rules)
-    path = tmp_path / "experiment.yaml"
-    entries = ", ".join(map(format_timeline_entry, faults))
-    path.write_text(f"command: x\ntimeline: [{entries}]")
-    assert [fault.to_rule(protocol, 1) for fault in read_experiment(path, 1, Overrides()).timeline] == rules
 
 
 @pytest.mark.parametrize("protocol", ["sqs", "sns", "s3", "dynamodb", "kinesis"])
@@ -74,14 +57,6 @@ def test_the_static_type_of_a_method_has_the_parameters_of_its_kind(kind):
     is_required |= {parameter.name: parameter.default is parameter.empty for parameter in own}
     assert is_required == {parameter.name: parameter.default is ... for parameter in kind.spec.all_parameters}
     assert target.name == ("protocol" if kind.spec.at_endpoint else "nodes")
-
-
-def test_a_code_may_be_a_number(tmp_path):
-    assert Rule.from_arguments(Kind.ERROR, "postgres", {"code": 40001}).code == "40001"
-    entry = format_timeline_entry(Fault(Kind.ERROR.value, "postgres", code="40001"))
-    path = tmp_path / "experiment.yaml"
-    path.write_text(f"command: x\ntimeline: [{entry}]".replace("'", "").replace('"', ""))
-    assert read_experiment(path, 1, Overrides()).timeline[0].code == "40001"
 
 
 @pytest.mark.parametrize(

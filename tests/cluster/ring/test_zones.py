@@ -1,25 +1,13 @@
 """No zone holds a majority that a better placement could avoid."""
 
-from itertools import product
-
 import pytest
 
 from tenfold.cluster.errors import InvalidArgument
 from tenfold.cluster.ring.placement import Planner
 from tenfold.cluster.ring.shard_map import first_map
 from tenfold.cluster.ring.zones import critical_zones, expand_zones, is_majority
-from tenfold.extensions.postgres.engine.election import State, next_voters, non_voters
 from tests.cluster.ring.map_helpers import CLUSTER, apply_moves, loads, new_map
-
-LAYOUTS = ["a" * a + "b" * b + "c" * c for a, b, c in product((1, 2, 3, 5), (1, 2, 3), (1, 2))]
-
-
-def named(layout):
-    return {f"n{number}": zone for number, zone in enumerate(layout, 1)}
-
-
-def survives_any_zone(voters, zones):
-    return all(2 * sum(zones[node] != lost for node in voters) > len(voters) for lost in zones.values())
+from tests.cluster.ring.zone_layouts import LAYOUTS, named, survives_any_zone
 
 
 @pytest.mark.parametrize("layout", LAYOUTS)
@@ -31,23 +19,6 @@ def test_one_plan_lets_the_metadata_shard_survive_any_zone(layout):
     apply_moves(shard_map, Planner().plan(shard_map).moves)
     assert survives_any_zone([replica.node for replica in shard_map.shards[0].replicas], zones)
     assert not Planner().plan(shard_map).moves
-
-
-@pytest.mark.parametrize("layout", LAYOUTS)
-def test_the_voters_of_postgres_survive_any_zone(layout):
-    zones = named(layout)
-    for primary, all_vote in product(zones, (False, True)):
-        voters = list(zones) if all_vote else [primary]
-        streaming = zones.keys() - {primary}
-        for _ in zones:
-            state = State(1, primary, voters, [], bootstrapped=True)
-            voters = next_voters(state, zones.keys() - non_voters(state, zones, streaming, zones), streaming)
-        assert voters == state.voters and primary in voters and survives_any_zone(voters, zones)
-
-
-def test_no_postgres_voter_is_dropped_while_one_that_would_stay_is_down():
-    zones = named("aaabc")
-    assert not non_voters(State(1, "n1", list(zones), [], bootstrapped=True), zones, ["n2", "n3"], zones)
 
 
 def test_changing_the_replication_factor_keeps_the_zones_and_the_balance():

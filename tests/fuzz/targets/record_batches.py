@@ -14,6 +14,14 @@ from tenfold.cluster.formats import record_batches as batches
 from tenfold.cluster.pieces import run_at_once
 
 INPUT_BYTES_MAX = 4096
+FINDINGS = {
+    "a timestamp beyond 64 bits": b"\0\0\x1e\0\xfe" + b"\xff" * 8 + b"\1\0\1\1\0",
+    "a varint beyond 64 bits": b"\0\0\x20\0\0" + b"\xfe" * 10 + b"\1\1\1\0",
+    "a record longer than its length": b"\0\0\0Y\0\0\0\0\0",
+    "bytes after the last record": b"\0\0\x0c\0\0\0\1\1\0rest",
+    "a negative number of headers": b"\0\0\x0c\0\0\0\1\1\3",
+    "a header without a name": b"\0\0\x10\0\0\0\1\1\2\1\1",
+}
 TIME_MS = 1_700_000_000_000
 DICTIONARY = [b"\0", b"\1", b"\xff" * 9 + b"\1", b"\xfe\xff\xff\xff\x0f", b"\x80", batches.XERIAL, b"\x28\xb5\x2f\xfd"]
 

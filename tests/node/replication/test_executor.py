@@ -1,31 +1,21 @@
 """Tests of the leader-side executor on a real node: long work is split up, and callers notice only the delay."""
 
 import asyncio
-import base64
 import itertools
-import random
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack
 from dataclasses import replace
 
 import pytest
 
 from tenfold.client.queue import op, send_op
-from tenfold.cluster.errors import Code, TenfoldError
-from tenfold.extensions.items import client as items
+from tenfold.cluster.errors import Code
 from tenfold.node.engines.database import leader as database_leader
 from tenfold.node.replication.replica import Replica
 from tenfold.proto.gen.queue_pb2 import QueueOp
-from tenfold.proto.gen.txn_pb2 import TxnOp
 from tests.node.cluster_world import FAST, ClusterWorld
+from tests.node.replication.single_node import node_and_client
 
 pytestmark = pytest.mark.virtual_time
-
-
-@asynccontextmanager
-async def node_and_client(limits=FAST):
-    async with ClusterWorld(nodes=1, limits=limits) as world, world.client() as client:
-        await client.queue.send("q", b"first")
-        yield world.nodes["n1"], client
 
 
 async def test_commands_left_over_at_the_deadline_run_later_once_and_in_order(monkeypatch):
@@ -54,19 +44,6 @@ async def test_batched_operations_share_a_command_and_fail_independently(monkeyp
         assert sorted(bodies) == sorted([b"first", *(b"%d" % number for number in range(40) if number != 27)]), (
             "each once"
         )
-
-
-async def test_an_invalid_operation_does_not_fail_its_batch():
-    async with node_and_client() as (_, client):
-        good = items.op(items.PUT, "t", b"k", document={"a": {"S": "b"}})
-        bad = TxnOp(layer="items", key=b"k" * 5000), items.op(items.PUT, "", b"k")
-        sent = [client.txn.run(operation) for operation in (good, *bad, good)]
-        done, *errors, last = await asyncio.gather(*sent, return_exceptions=True)
-        assert isinstance(done, list) and isinstance(last, list)
-        assert [(error.code, error.message) for error in errors] == [
-            (Code.INVALID_ARGUMENT, f"key: 5000 bytes, at most {FAST.key_bytes_max}"),
-            (Code.INVALID_ARGUMENT, "table: must be given"),
-        ]
 
 
 async def test_slow_queries_are_spread_over_rounds(monkeypatch):
@@ -107,13 +84,3 @@ async def test_the_event_loop_runs_between_the_rounds_of_a_backlog(monkeypatch, 
         else:
             await asyncio.gather(*(client.queue.raw_states("q") for _ in range(10)))
         assert len(streaks) >= 10 and max(streaks) <= 2
-
-
-async def test_a_command_too_large_for_an_entry_is_rejected_without_effect():
-    async with node_and_client(replace(FAST, request_bytes_max=64_000, entry_bytes_max=100_000)) as (_, client):
-        text = {"text": {"S": base64.b64encode(random.Random(1).randbytes(45_000)).decode()}}
-        with pytest.raises(TenfoldError, match="at most 87500"):
-            await client.items.run(items.op(items.PUT, "t", b"answered with itself", document=text, new=True))
-        await client.items.run(items.op(items.PUT, "t", b"alone", document=text))
-        page = await client.items.ask(items.query("t", b"", all=True), shard=1)
-        assert [item.partition for item in page.items] == [b"alone"]

@@ -1,6 +1,5 @@
 """One wrong clock, at either end of an age, deletes nothing. The clocks of a majority do."""
 
-import time
 from itertools import permutations, product
 from types import SimpleNamespace
 
@@ -8,15 +7,11 @@ import pytest
 
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.limits import DEFAULT
-from tenfold.extensions.mongodb.engine.replacing import Draft
-from tenfold.extensions.mongodb.engine.router import Router
 from tenfold.node.engines.blob.object_lock import DAY_MS
 from tenfold.node.transport.cluster_clock import WITNESS_S, ClusterClock
 from tenfold.proto.gen.blob_pb2 import BlobOp, BlobQuery
-from tenfold.proto.gen.mongodb_pb2 import MongoOp
 from tests.node.cluster_world import ClusterWorld
-
-SKEW_MS = 2 * DAY_MS
+from tests.node.transport.clock_skew import SKEW_MS, set_skew
 
 
 def test_two_clocks_that_disagree_make_ages_short_and_one_alone_confirms_nothing():
@@ -45,12 +40,6 @@ def test_readings_from_before_a_suspension_or_a_pause_do_not_start_an_age_early(
             clock.observe(peer, 1000, arrived_s)
         own_ms = DAY_MS
         assert clock.latest_ms() == DAY_MS and not clock.trouble
-
-
-async def set_skew(world, names, skew_ms):
-    for name in names:
-        world.processes[name].clock.wall_offset_ms = skew_ms
-    await world.advance_time(1)
 
 
 @pytest.mark.virtual_time
@@ -148,15 +137,3 @@ async def test_a_leader_whose_clock_races_keeps_to_the_retention_period():
         assert await client.queue.receive("jobs") and world.leader(1) is leader
         await world.advance_time(11)
         assert await client.queue.receive("jobs") is None
-
-
-@pytest.mark.long
-@pytest.mark.virtual_time
-async def test_a_new_mongodb_draft_is_not_abandoned_because_its_host_is_behind_cluster_time():
-    async with ClusterWorld() as world, world.client() as client:
-        await world.advance_time(2)
-        host_lead_ms = int(time.time() * 1000) - world.processes["n1"].clock.wall_ms()
-        await set_skew(world, world.names, host_lead_ms + SKEW_MS)
-        router = Router(client.txn)
-        async with Draft(router, "shop.totals", None, drops_target=True).publishing():
-            await router.run("", MongoOp(kind=MongoOp.MAINTAIN), 1)

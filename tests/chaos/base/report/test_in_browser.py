@@ -14,8 +14,8 @@ from tests.chaos.base.report.reports import (
     START_S,
     register_history,
     write_experiment,
-    write_user_test,
 )
+from tests.extensions.explorer.chaos_test.user_test_report import write_user_test
 
 __all__ = ["browser", "page"]
 

@@ -4,7 +4,8 @@ from tenfold.chaos.nemesis.catalog import explain_fault
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.extensions.explorer.chaos_test.page_data import TracedRequest
 from tenfold.extensions.explorer.runtime.process_run import ProcessRun
-from tests.chaos.base.report.reports import HOSTILE, START_S, write_user_test
+from tests.chaos.base.report.reports import HOSTILE, START_S
+from tests.extensions.explorer.chaos_test.user_test_report import write_user_test
 
 
 def test_the_report_explains_a_failure(tmp_path):

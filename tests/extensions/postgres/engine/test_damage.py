@@ -1,4 +1,4 @@
-"""What counts as damage, and what a node does about it. tests/process/damage has the cases with damaged files."""
+"""What counts as damage, and what a node does about it. ../process/damage has the cases with damaged files."""
 
 import signal
 from types import SimpleNamespace
@@ -19,8 +19,8 @@ from tenfold.extensions.postgres.engine.programs import DATA
 from tenfold.extensions.postgres.engine.relay import Relay
 from tenfold.extensions.postgres.engine.server_log import Entry
 from tenfold.extensions.postgres.engine.standby import Standby
-from tests.process.damage.postgres_data import run_sql
-from tests.process.damage.postgres_servers import create_primary, enter_node
+from tests.extensions.postgres.process.damage.postgres_data import run_sql
+from tests.extensions.postgres.process.damage.postgres_servers import create_primary, enter_node
 
 
 def create_state(primary):

@@ -19,8 +19,8 @@ from tenfold.extensions.postgres.engine.sync_marks import (
     count_lost_bytes,
 )
 from tenfold.extensions.postgres.engine.tunnels import ServerEnd
+from tests.extensions.postgres.process.damage.postgres_servers import create_primary, enter_node, open_server
 from tests.process.damage.damages import damage_file
-from tests.process.damage.postgres_servers import create_primary, enter_node, open_server
 
 
 @pytest.fixture(autouse=True)

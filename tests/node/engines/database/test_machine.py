@@ -5,18 +5,18 @@ from types import SimpleNamespace
 
 import pytest
 
+from tenfold.client.queue import op
 from tenfold.cluster.errors import Code, TenfoldError
-from tenfold.extensions.items import client as items
 from tenfold.node.engines.database.deltas import DELTA_HEADER, PAGE_BYTES, ZERO_PAGE, DeltaMismatch, encode
 from tenfold.node.engines.database.machine import SqlMachine
 from tenfold.node.engines.database.pages import HEADER, PAGE_KEY, AppliedPages
 from tenfold.node.engines.queue import store
-from tenfold.proto.gen.items_pb2 import ItemAnswer, ItemQuery
 from tenfold.proto.gen.queue_pb2 import QueueOp, QueueQuery, QueueStates
 from tenfold.proto.gen.txn_pb2 import Txn, TxnCommand, TxnResult, TxnResults
 from tests.node.engines.database.store_world import MemoryView, StoreWorld
 
 ENTRY_BYTES = 100_000
+LOCKING_OP = op(QueueOp.DELETE, "q", id=1, receives=1)
 
 
 class Notes:
@@ -340,26 +340,6 @@ def test_small_changes_to_many_pages_give_a_small_delta(pages, bytes_max):
     assert len(encode(0, 1, len(old), old, new)) < bytes_max
 
 
-@pytest.mark.long
-def test_prepare_rejects_what_would_not_fit_an_entry_when_resolved():
-    """Tiny updates of large items rewrite many pages."""
-    world, rng = StoreWorld("items"), random.Random(1)
-    keys = [b"%d" % index for index in range(30)]
-    for key in keys:
-        text = {"text": {"S": rng.randbytes(190_000).hex()}}
-        world.txn(Txn(ops=[items.op(items.PUT, "t", key, document=text)]))
-    updates = [
-        items.op(items.UPDATE, "t", key, update="SET n = :n", placeholders={":n": {"N": "1"}}, new=False)
-        for key in keys
-    ]
-    rejected = world.txn(Txn(step=Txn.PREPARE, id=b"all", home=2, ops=updates))
-    assert (rejected.code, rejected.message.split(":")[0]) == (Code.INVALID_ARGUMENT, "ops")
-    assert world.txn(Txn(step=Txn.PREPARE, id=b"some", home=2, ops=updates[:20])).code == Code.OK
-    assert world.txn(Txn(step=Txn.FINISH, id=b"some", committed=True)).code == Code.OK
-    answer = ItemAnswer.FromString(world.ask(ItemQuery(table="t", low=b"", high=b"\0"), key=keys[0]))
-    assert b'"n"' in answer.items[0].document
-
-
 def test_first_page_is_in_every_delta_only_while_an_old_replica_needs_its_counter():
     cluster = SimpleNamespace(is_upgraded=True)
     leader_view, reader_view = MemoryView(), MemoryView()
@@ -378,14 +358,12 @@ def test_first_page_is_in_every_delta_only_while_an_old_replica_needs_its_counte
 
 @pytest.mark.parametrize("waited_for", [True, False])
 def test_contended_lock_is_not_retaken_in_the_batch_that_releases_it(waited_for, monkeypatch):
-    """Otherwise a client that keeps writing one item would starve all others."""
+    """Otherwise a client that keeps writing one row would starve all others."""
     monkeypatch.setattr(
         "tenfold.node.engines.database.leader.COMMAND_S_MAX", 60
     )  # Otherwise a slow host runs only part of a command.
-    world = StoreWorld("items")
-    first, other, second = (
-        Txn(step=Txn.PREPARE, id=txn_id, ops=[items.op(items.PUT, "t", b"k")]) for txn_id in (b"1", b"o", b"2")
-    )
+    world = StoreWorld("queue")
+    first, other, second = (Txn(step=Txn.PREPARE, id=txn_id, ops=[LOCKING_OP]) for txn_id in (b"1", b"o", b"2"))
     assert not world.txn(first).code
     assert not waited_for or world.txn(other).blocker.id == b"1"
     (ran,), _ = world.leader.run([TxnCommand(ops=[Txn(step=Txn.FINISH, id=b"1"), second])], world.leader_view, 0)
@@ -396,10 +374,10 @@ def test_contended_lock_is_not_retaken_in_the_batch_that_releases_it(waited_for,
 
 def test_lock_reservation_ends_with_a_batch_that_writes_nothing():
     """A rejection undoes the first attempt, and the retry may write nothing, so the commit number repeats."""
-    world = StoreWorld("items")
+    world = StoreWorld("queue")
     world.txn(Txn(step=Txn.SETTLE, id=b"tables"))
-    aborted, other = (Txn(step=Txn.PREPARE, id=txn_id, ops=[items.op(items.PUT, "t", b"k")]) for txn_id in (b"1", b"o"))
-    rejected = Txn(ops=[items.op(items.PUT, "t", b"else", document={}, when="attribute_exists(id)")])
+    aborted, other = (Txn(step=Txn.PREPARE, id=txn_id, ops=[LOCKING_OP]) for txn_id in (b"1", b"o"))
+    rejected = Txn(ops=[op(QueueOp.SEND, "absent", body=b"refused", known=True)])
     commands = [TxnCommand(ops=[txn]) for txn in (aborted, other, Txn(step=Txn.FINISH, id=b"1"), rejected)]
     world.leader.run(commands, world.leader_view, 0)
     (ran,), _ = world.leader.run([TxnCommand(ops=[other])], world.leader_view, 0)

@@ -1,11 +1,9 @@
 """A reset that stalls, or whose caller has gone, deletes no write that was acknowledged afterwards."""
 
 import asyncio
-from datetime import timedelta
 from types import SimpleNamespace
 
 import pytest
-from kio.schema.errors import ErrorCode
 
 from tenfold import DeadlineExceeded, TenfoldError
 from tenfold.client.cli.cluster.status_view import pending_reset_document, pending_reset_text
@@ -15,8 +13,7 @@ from tenfold.cluster.ring.ring import shard_of
 from tenfold.node.engines.reset.preparation import Preparation
 from tenfold.node.engines.reset.snapshots import Snapshots
 from tests.client.contract.world import ContractWorld
-from tests.extensions.kafka.protocols.kafka_world import ApiKey, Kafka, batch
-from tests.node.engines.reset.reset_world import Blocker, Gate, ResetWorld, stalled_pass
+from tests.node.engines.reset.reset_world import Blocker, ResetWorld, stalled_pass
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.long]
 
@@ -91,33 +88,6 @@ async def test_a_stalled_reset_is_reported_and_refuses_writes_until_it_has_finis
     assert [(await world.get(key)).value for key in (b"old", *keys)] == [b"", *[b"new"] * len(keys)]
     assert pending_reset_document(world.map(), []) is None
     assert not any(replica.hooks for node in world.nodes.values() for replica in node.shards.replicas.values())
-
-
-async def test_kafkas_clients_get_errors_that_they_retry(world):
-    async with world.client() as client:
-        await client.stream.create("in")
-        brokers = [Kafka(world, client, node) for node in world.nodes.values()]
-
-        async def write():
-            """Return the errors of all brokers for each kind of request. One of them is in charge."""
-            init = {"transactional_id": "t", "transaction_timeout": timedelta(minutes=1)}
-            return [
-                [await kafka.produce("in", batch(1)) for kafka in brokers],
-                [await kafka.commit(1) for kafka in brokers],
-                [await kafka.error(ApiKey.INIT_PRODUCER_ID, **init) for kafka in brokers],
-            ]
-
-        assert all(0 in errors for errors in await write())
-        gate = Gate()
-        world.blocker.wiping_shard = gate.wiping_shard
-        reset = world.start_reset()
-        await world.advance_time(RESET_OVERDUE_S + 0.5)
-        for errors in await write():
-            assert all(error and ErrorCode(error).retriable for error in errors), errors
-        gate.opened.set()
-        await reset
-        for kafka in brokers:
-            kafka.coordinator.close()
 
 
 @pytest.mark.parametrize("timeout_s", [0.5, 1, 1.5])

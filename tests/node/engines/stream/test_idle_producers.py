@@ -1,15 +1,9 @@
 """The rows of a producer are deleted after a week without use, unless its transaction is unfinished."""
 
-import pytest
-from kio.schema.errors import ErrorCode
-
 from tenfold.cluster.formats.record_batches import TRANSACTIONAL
-from tenfold.extensions.kafka.protocols.kafka.messages import ApiKey
 from tenfold.node.engines.stream import idle_producers, keys
 from tenfold.node.engines.stream.idle_producers import IDLE_MS_MAX, plan_step
 from tenfold.proto.gen.stream_pb2 import StreamOp
-from tests.extensions.kafka.protocols.kafka_world import SECOND, kafka_world
-from tests.node.cluster_world import first_replica
 from tests.node.engines.stream.machine_world import World, batch
 
 
@@ -52,22 +46,3 @@ def test_an_open_transaction_keeps_its_rows():
     for _ in range(2):
         run_pass(world, IDLE_MS_MAX)
     assert not {*producer_kinds, keys.PARTITION_MARKER, keys.IDLE_MARK} & world.row_kinds().keys()
-
-
-@pytest.mark.long
-@pytest.mark.virtual_time
-async def test_a_forgotten_producer_starts_again_and_none_is_forgotten_during_an_upgrade(monkeypatch):
-    monkeypatch.setattr(idle_producers, "IDLE_MS_MAX", 1000)
-    monkeypatch.setattr(idle_producers, "PASS_INTERVAL_S", 1)
-    async with kafka_world() as kafka:
-        view = first_replica(kafka.broker.node).state.view("stream")
-        producer = await kafka.begin("a")
-        assert not await kafka.error(ApiKey.END_TXN, **producer, committed=True)
-        with monkeypatch.context() as patch:
-            patch.setattr(kafka.broker.node._services["stream"], "all_support", lambda _: False)
-            await kafka.world.advance_time(20)
-        assert view.get(keys.TRANSACTION + b"a")
-        await kafka.world.until(lambda: not view.get(keys.TRANSACTION + b"a"), "the id is forgotten")
-        assert await kafka.add_partition(producer) == ErrorCode.invalid_producer_id_mapping
-        response = await kafka.call(ApiKey.INIT_PRODUCER_ID, **producer, transaction_timeout=SECOND)
-        assert not response.error_code and response.producer_id > producer["producer_id"]

@@ -1,92 +1,20 @@
 """HTTP/2 beside HTTP/1.1 on one port, with the client side of the h2 library."""
 
 import asyncio
-import json
 import socket
-from contextlib import asynccontextmanager
 from functools import partial
-from urllib.parse import urlsplit
 
 import pytest
 from aiohttp import ClientSession
-from botocore.auth import SigV4Auth
-from botocore.awsrequest import AWSRequest
-from botocore.credentials import Credentials
-from h2 import events
-from h2.connection import H2Connection
 from h2.errors import ErrorCodes
 from hyperframe.frame import GoAwayFrame
 
-from tenfold.cluster.protocols import USER
 from tenfold.node.faults.ticket import Dropped
 from tenfold.node.protocols.http import http2, versions
 from tenfold.node.protocols.http.server import Response, serve
-from tests.extensions.aws.protocols.local_endpoint import SECRET, running_endpoint
+from tests.node.protocols.http.http2_client import connect
 
 BODY_BYTES_MAX = 3 * http2.WINDOW_BYTES
-
-
-class Client:
-    """One connection. `responses` has the status and the body by stream, or the error code of a reset."""
-
-    def __init__(self, reader, writer):
-        self.reader, self.writer = reader, writer
-        self.h2 = H2Connection()
-        self.h2.initiate_connection()
-        self.responses = {}
-        self.unfinished = {}
-
-    def start(self, path="/", authority="localhost", **headers):
-        stream_id = self.h2.get_next_available_stream_id()
-        pseudo_headers = {":method": "POST", ":scheme": "http", ":authority": authority, ":path": path}
-        self.h2.send_headers(stream_id, list((pseudo_headers | headers).items()))
-        return stream_id
-
-    async def send_body(self, stream_id, body):
-        while body:
-            size = min(self.h2.local_flow_control_window(stream_id), self.h2.max_outbound_frame_size)
-            if size:
-                self.h2.send_data(stream_id, body[:size])
-                body = body[size:]
-            else:
-                await self.exchange()
-        self.h2.end_stream(stream_id)
-
-    async def exchange(self):
-        """Send what is queued, and process the next bytes from the server."""
-        self.writer.write(self.h2.data_to_send())
-        if not (data := await asyncio.wait_for(self.reader.read(1 << 20), 60)):
-            raise ConnectionResetError
-        for event in self.h2.receive_data(data):
-            match event:
-                case events.ResponseReceived():
-                    self.unfinished[event.stream_id] = (int(dict(event.headers)[b":status"]), bytearray())
-                case events.DataReceived():
-                    self.unfinished[event.stream_id][1].extend(event.data)
-                    self.h2.acknowledge_received_data(event.flow_controlled_length, event.stream_id)
-                case events.StreamEnded():
-                    self.responses[event.stream_id] = self.unfinished.pop(event.stream_id)
-                case events.StreamReset():
-                    self.responses[event.stream_id] = event.error_code
-
-    async def response(self, stream_id):
-        while stream_id not in self.responses:
-            await self.exchange()
-        return self.responses[stream_id]
-
-    async def post(self, body, **head):
-        stream_id = self.start(**head)
-        await self.send_body(stream_id, body)
-        return await self.response(stream_id)
-
-
-@asynccontextmanager
-async def connect(url):
-    reader, writer = await asyncio.open_connection("127.0.0.1", urlsplit(url).port)
-    try:
-        yield Client(reader, writer)
-    finally:
-        writer.close()
 
 
 class EchoServer:
@@ -190,36 +118,6 @@ async def test_stopping_lets_a_request_finish():
         server.release.set()
         assert await client.response(waiting) == (200, b"last")
         await stopping
-
-
-async def test_the_aws_port_accepts_a_signature_over_the_authority():
-    class AuthorityAuth(SigV4Auth):
-        """Signs as the JavaScript SDK does over HTTP/2."""
-
-        def headers_to_sign(self, request):
-            return {
-                ":authority" if name == "host" else name: value
-                for name, value in super().headers_to_sign(request).items()
-            }
-
-        def canonical_headers(self, headers):
-            return "\n".join(f"{name}:{value}" for name, value in sorted(headers.items()))
-
-    request = AWSRequest("POST", "http://localhost/", {"X-Amz-Target": "AmazonSQS.Unknown"}, b"{}")
-    AuthorityAuth(Credentials(USER, SECRET), "sqs", "us-east-1").add_auth(request)
-    assert "SignedHeaders=:authority;x-amz" in request.headers["Authorization"]
-    headers = {name.lower(): value for name, value in request.headers.items()}
-    async with running_endpoint(SECRET) as url, connect(url) as client:
-        for body, changes, expected in [
-            (b"{}", {}, "Unknown is not supported"),
-            (b"{ }", {}, "signature does not match"),
-            (b"{}", {"authority": "127.0.0.1"}, "signature does not match"),
-            (b"{}", {"content-type": "application/x-amz-cbor-1.1"}, "CBOR is not supported"),
-        ]:
-            _, response = await client.post(body, **headers | changes)
-            assert expected in json.loads(response)["message"]
-        status, response = await client.post(b"", path="/bucket/key")
-        assert status == 505 and b"Use HTTP/1.1" in response
 
 
 @pytest.mark.parametrize("mode", ["reset", "close"])

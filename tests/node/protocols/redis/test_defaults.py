@@ -1,4 +1,4 @@
-"""An option at its default value is never refused, in Redis or Memcached, although other values of it may be."""
+"""An option of Redis at its default value is never refused, although other values of it may be."""
 
 import asyncio
 
@@ -6,7 +6,7 @@ import pytest
 from redis import ResponseError
 
 from tenfold.client.cache import CACHE_DATABASE
-from tests.extensions.memcached.protocols.memcached_world import MemcachedWorld
+from tests.node.protocols.redis.redis_world import DurableWorld
 
 DEFAULTS = """
     COPY k copy DB {db}; COPY k {{k}}copy DB {db} REPLACE; CLIENT NO-TOUCH OFF; CLIENT NO-EVICT OFF; CLIENT REPLY ON
@@ -22,7 +22,7 @@ REFUSED = {"COPY k copy DB 9": "DB option", "SCRIPT DEBUG YES": "debug", "CONFIG
 
 @pytest.mark.parametrize("db", [0, CACHE_DATABASE])
 async def test_defaults_are_accepted_and_other_values_are_refused_by_name(db):
-    async with asyncio.timeout(60), MemcachedWorld(nodes=1) as world:
+    async with asyncio.timeout(60), DurableWorld(nodes=1) as world:
         client = world.client(db=db)
         client.response_callbacks.clear()
         await client.pipeline().set("k", 1).rpush("l", 1).zadd("z", {"m": 1}).execute()
@@ -36,7 +36,3 @@ async def test_defaults_are_accepted_and_other_values_are_refused_by_name(db):
         for command, named in REFUSED.items():
             with pytest.raises(ResponseError, match=named):
                 await client.execute_command(*command.split())
-
-        memcached = await world.connect()
-        replies = await memcached.send(b"stats detail off", b"flush_all 0", b"verbosity 0", b"delete k 0")
-        assert replies == b"OK\r\nOK\r\nOK\r\nNOT_FOUND\r\n"

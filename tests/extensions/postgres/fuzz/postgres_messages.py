@@ -19,6 +19,9 @@ from tenfold.extensions.postgres.protocols.postgres.server_connection import INS
 from tests.fuzz.inputs import cut_into_pieces
 
 INPUT_BYTES_MAX = 2048
+FINDINGS = {
+    "a parameter without a name": b"\0\0\0\x0b\0\3\0\0\0\0\0",
+}
 DICTIONARY = [
     *(code.to_bytes(4) for code in (CANCEL_REQUEST, GSS_REQUEST, SSL_REQUEST, 8, 10_000, 16_385, 2**32 - 1)),
     *(messages.VERSION_3, b"\0", b"user\0", b"database\0", b"@standby\0", b"COMMIT\0", b"BEGIN\0", b"VFATAL\0"),

@@ -14,6 +14,9 @@ from tenfold.extensions.search.engine.query.scanner import Scanner
 from tenfold.extensions.search.engine.query.translator import Translator
 
 INPUT_BYTES_MAX = 4096
+FINDINGS = {
+    "half of a surrogate pair in an error": b"\3\\ud800",
+}
 FIELDS = {
     "t": {"type": "text", "slot": "t0"},
     "k": {"type": "keyword", "slot": "k0"},

@@ -17,6 +17,10 @@ from tenfold.extensions.s3.protocols.s3.payload import Payload
 from tests.fuzz.inputs import cut_into_pieces
 
 INPUT_BYTES_MAX = 4000
+FINDINGS = {
+    "a trailer that is not UTF-8": b"\0" + b"0\r\n\xd5",
+    "a chunk header without an end": b"\0" + b"f" * 3000,
+}
 SECRET = "secret"
 CONTENT = b"hello, world"
 UNSIGNED = {"x-amz-content-sha256": "STREAMING-UNSIGNED-PAYLOAD-TRAILER"}

@@ -14,7 +14,10 @@ from pathlib import Path
 import pytest
 
 from tenfold.cluster.local.local_cluster import LocalCluster
+from tests.extensions.postgres import conftest as postgres_fixtures
 from tests.node.protocols.client_steps import run_step
+
+postgres = postgres_fixtures.postgres
 
 CLIENTS = Path(__file__).parent / "clients"
 PROGRAMS = sorted(CLIENTS.glob("*.py"))

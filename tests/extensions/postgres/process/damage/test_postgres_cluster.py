@@ -20,8 +20,16 @@ from tenfold.extensions.postgres.engine.errors import ServerError
 from tenfold.extensions.postgres.engine.lease import STATE_KEY
 from tenfold.extensions.postgres.engine.sockets import SERVER_SOCKET
 from tenfold.extensions.postgres.engine.sync_marks import read_term_mark
+from tests.extensions.postgres.process.damage.postgres_data import (
+    INSERTS,
+    LAST_WRITES,
+    READ,
+    SCHEMA,
+    choose_target,
+    read_patterns,
+    run_sql,
+)
 from tests.process.damage.damages import SITUATIONS, damage_file
-from tests.process.damage.postgres_data import INSERTS, LAST_WRITES, READ, SCHEMA, choose_target, read_patterns, run_sql
 
 pytestmark = pytest.mark.long
 

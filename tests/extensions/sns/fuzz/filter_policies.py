@@ -8,6 +8,9 @@ from tenfold.extensions.aws.protocols.aws.documents import xml_response
 from tenfold.extensions.sns.engine.filters import PolicyError, parse_policy
 
 INPUT_BYTES_MAX = 4096
+FINDINGS = {
+    "half of a surrogate pair in an XML error": b'\0{"\\ud800": 1}',
+}
 MESSAGES = (
     {},
     {"a": "text", "b": 5, "c": None, "ip": "10.0.0.1"},

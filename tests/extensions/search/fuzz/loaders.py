@@ -24,6 +24,10 @@ from tenfold.extensions.items.commands.documents import Documents as ItemFile
 from tenfold.extensions.search.commands.documents import Documents as DocumentFile
 
 INPUT_BYTES_MAX = 4096
+FINDINGS = {
+    "an exponent that Decimal cannot hold": b'\2{"k": 1e999999999999999999999}',
+    "a number at the end of the buffer": b"\t[1234567890]",
+}
 SCHEMA = Schema(
     {
         "TableId": "things",

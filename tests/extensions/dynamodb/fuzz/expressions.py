@@ -17,6 +17,9 @@ from tenfold.extensions.items.engine.grammar import parse_expression, tokenize
 from tenfold.extensions.items.engine.syntax import Not
 
 INPUT_BYTES_MAX = 4200
+FINDINGS = {
+    "white space that only Unicode knows": b"\1\x1f",
+}
 PARAMETERS = (
     ("ConditionExpression", "condition"),
     ("UpdateExpression", "update"),

@@ -18,8 +18,7 @@ from tenfold.cluster.local.launcher import poll_until
 from tenfold.extensions.postgres.engine import timing
 from tenfold.extensions.postgres.engine.errors import ServerError
 from tenfold.extensions.postgres.engine.superuser import query
-from tests.process.damage.damages import DAMAGES, damage_file, files_by_kind
-from tests.process.damage.postgres_data import (
+from tests.extensions.postgres.process.damage.postgres_data import (
     KINDS,
     LAST_WRITES,
     READ,
@@ -29,7 +28,14 @@ from tests.process.damage.postgres_data import (
     read_patterns,
     run_sql,
 )
-from tests.process.damage.postgres_servers import create_primary, enter_node, open_relay, open_server, take_term
+from tests.extensions.postgres.process.damage.postgres_servers import (
+    create_primary,
+    enter_node,
+    open_relay,
+    open_server,
+    take_term,
+)
+from tests.process.damage.damages import DAMAGES, damage_file, files_by_kind
 
 pytestmark = pytest.mark.long
 

@@ -1,0 +1,12 @@
+"""One real node in virtual time, with a client."""
+
+from contextlib import asynccontextmanager
+
+from tests.node.cluster_world import FAST, ClusterWorld
+
+
+@asynccontextmanager
+async def node_and_client(limits=FAST):
+    async with ClusterWorld(nodes=1, limits=limits) as world, world.client() as client:
+        await client.queue.send("q", b"first")
+        yield world.nodes["n1"], client
