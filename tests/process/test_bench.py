@@ -3,26 +3,25 @@
 import asyncio
 import json
 import random
-import shutil
 
 import pytest
 
 from tenfold import compose
 from tenfold.bench.harness.cluster import SHARDS, VALUE_BYTES, BenchCluster
 from tenfold.bench.harness.load import ProcessUsage, measure, measure_window
-from tenfold.bench.harness.peers import etcd, h2load, nginx, postgres, redis, zookeeper
+from tenfold.bench.harness.peers import etcd, h2load, postgres, redis, zookeeper
 from tenfold.bench.harness.peers.etcd import EtcdClient, EtcdCluster
 from tenfold.bench.harness.peers.plain_client import PlainClient
 from tenfold.bench.internal import lock, move
 from tenfold.bench.studies.compare import command as compare
-from tenfold.bench.studies.compare.comparisons import edge, kv, requests, separate_clients, stream
+from tenfold.bench.studies.compare.comparisons import kv, requests, separate_clients, stream
 from tenfold.bench.studies.replication.cases import Case, Followers, Setup, Work
 from tenfold.bench.studies.replication.counts import count_per_write
 from tenfold.bench.studies.replication.follower_faults import FollowerFault, measure_follower_faults
 from tenfold.bench.studies.replication.modes import LeaderFault, measure_modes
 from tenfold.bench.studies.replication.recovery import measure_recovery
 from tenfold.bench.studies.replication.runner import measure_setup
-from tenfold.bench.studies.replication.testbed import describe_missing_postgres, open_testbed
+from tenfold.bench.studies.replication.testbed import WRITERS, open_testbed
 from tenfold.client.cli.output import run_app
 
 LIMIT_S = 60.0
@@ -30,7 +29,8 @@ LIMIT_S = 60.0
 
 @pytest.mark.extended
 async def test_every_kind_of_request_works_and_feels_the_faults_of_its_setup():
-    works = [work for work in Work if work is not Work.INSERT or not describe_missing_postgres()]
+    installed = {writer.work for writer in WRITERS.values() if not writer.describe_missing()}
+    works = [work for work in Work if work is not Work.INSERT or work in installed]
     slowed = [Setup(rtt_ms=40), Setup(fsync_ms=40), Setup(followers=Followers.ALL_SLOW)]
     async with asyncio.timeout(3 * LIMIT_S), open_testbed(Setup(), works) as testbed:
         counts = await count_per_write(testbed.cluster, testbed.operation(Case(Work.PUT)), callers=1)
@@ -135,15 +135,6 @@ def test_a_node_whose_syncs_are_slow_fails_the_guards_of_its_writes(tmp_path, mo
     set_entry, script_entry, *_ = json.loads((tmp_path / "compare.json").read_text())["findings"]
     assert set_entry["verdict"] == script_entry["verdict"] == "regression"
     assert len(set_entry["rounds"]) == compare.DECIDING_ROUNDS_MIN
-
-
-@pytest.mark.skipif(not all(map(shutil.which, nginx.PROGRAMS)), reason="nginx or wrk is not installed")
-@pytest.mark.extended
-@pytest.mark.timed
-async def test_the_edge_is_measured_beside_nginx_and_so_are_puts_beside_both():
-    async with asyncio.timeout(LIMIT_S):
-        comparisons = await edge.compare_with_nginx(1, 1.0)
-    assert len(comparisons) == 3 and all(comparison.ratio.median > 0 for comparison in comparisons)
 
 
 @pytest.mark.skipif(bool(etcd.describe_missing()), reason=etcd.describe_missing() or "nothing is missing")

@@ -8,11 +8,11 @@ compress.
 from __future__ import annotations
 
 import asyncio
-import base64
 import hashlib
 import random
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
 from tenfold.bench.harness.cluster import write_batch
@@ -48,11 +48,22 @@ class WrongDataError(Exception):
 class Dataset(ABC):
     """The records of one service. `live` holds the numbers of those that exist."""
 
+    protocols: Sequence[str] = ()
+    """The protocols that the cluster must serve for it."""
+
     def __init__(self, client: Client, name: str, record_bytes: int) -> None:
         self.client = client
         self.name = name
         self.record_bytes = record_bytes
         self.live = range(0)
+
+    @classmethod
+    def open(cls, client: Client, name: str, record_bytes: int, variables: Mapping[str, str]) -> Dataset:
+        """Return a dataset that the caller must close. `variables` are those of `tenfold env`."""
+        return cls(client, name, record_bytes)
+
+    def close(self) -> None:  # noqa: B027 - most datasets have no connection of their own
+        """Close the dataset's own connection."""
 
     def key(self, number: int) -> str:
         return hashlib.blake2b(str(number).encode(), digest_size=8).hexdigest()
@@ -108,6 +119,18 @@ class Dataset(ABC):
     @abstractmethod
     async def _read_all(self) -> Mapping[str, bytes | None]:
         """Return the content of every stored record by its key."""
+
+
+class Service(NamedTuple):
+    """A dataset for `bench growth`. With `is_backed_up`, the memory of a backup and a restore is measured too."""
+
+    kind: type[Dataset]
+    records: int
+    """The smaller of the two sizes."""
+    record_bytes: int
+    is_backed_up: bool = False
+    soak_records_per_round: int = 0
+    """If it is set, `tenfold bench soak` uses an extension's dataset too."""
 
 
 class Keys(Dataset):
@@ -236,26 +259,6 @@ class StreamRecords(Dataset):
         return {self.key(record.offset): record.value async for record in records if record.offset >= self.live.start}
 
 
-class Items(Dataset):
-    """Items in one DynamoDB-style table."""
-
-    async def create(self) -> None:
-        await self.client.items.create(self.name, partition="id")
-
-    async def read(self, number: int) -> None:
-        await self.client.items.table(self.name).get(self.key(number))
-
-    async def _write(self, numbers: range) -> None:
-        items = [{"id": self.key(number), "content": self.content(number)} for number in numbers]
-        await self.client.items.table(self.name).batch(put=items)
-
-    async def _delete(self, numbers: range) -> None:
-        await self.client.items.table(self.name).batch(delete=[self.key(number) for number in numbers])
-
-    async def _read_all(self) -> Mapping[str, bytes | None]:
-        return {item["id"]: item["content"] async for item in self.client.items.table(self.name).scan()}
-
-
 class Objects(Dataset):
     """Objects in one bucket."""
 
@@ -281,45 +284,19 @@ class Objects(Dataset):
         return {key: await self.client.blob.get(self.name, key) for key in keys}
 
 
-class Documents(Dataset):
-    """A search index. A document's text is its content in Base64, cut into words that hardly ever repeat."""
-
-    WORD_LETTERS = 16
-
-    def content(self, number: int) -> bytes:
-        # Letters replace "+" and "/", at which the index would split a word.
-        encoded = base64.b64encode(super().content(number), altchars=b"xy").rstrip(b"=")
-        letters = encoded[::-1]  # Reversed, so that the first word is random and not the record's number.
-        words = [letters[start : start + self.WORD_LETTERS] for start in range(0, len(letters), self.WORD_LETTERS)]
-        return b" ".join(words)[: self.record_bytes]
-
-    async def create(self) -> None:
-        await self.client.search.create(self.name)
-
-    async def read(self, number: int) -> None:
-        word = self.content(number)[: self.WORD_LETTERS].decode()
-        await self.client.search.search({"query": {"match": {"text": word}}}, index=self.name)
-
-    async def _write(self, numbers: range) -> None:
-        documents = {self.key(number): {"text": self.content(number).decode()} for number in numbers}
-        await self.client.search.bulk(self.name, documents)
-
-    async def _delete(self, numbers: range) -> None:
-        await self.client.search.bulk(self.name, dict.fromkeys(map(self.key, numbers)))  # None deletes a document.
-
-    async def _read_all(self) -> Mapping[str, bytes | None]:
-        await self.client.search.refresh(self.name)
-        hits = self.client.search.scan({"query": {"match_all": {}}}, index=self.name)
-        return {hit.id: hit.document["text"].encode() async for hit in hits}
-
-
 class RedisKeys(Dataset):
     """Strings in the durable Redis database at `url`."""
+
+    protocols = ("redis",)
 
     def __init__(self, client: Client, name: str, record_bytes: int, url: str) -> None:
         super().__init__(client, name, record_bytes)
         self._url = urlsplit(url)
         self._connection: Connection | None = None
+
+    @classmethod
+    def open(cls, client: Client, name: str, record_bytes: int, variables: Mapping[str, str]) -> Dataset:
+        return cls(client, name, record_bytes, variables["REDIS_URL"])
 
     async def create(self) -> None:
         """Wait until the server responds. Redis keys need no container."""

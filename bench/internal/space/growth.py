@@ -9,21 +9,19 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack
-from typing import Annotated, NamedTuple
+from contextlib import AsyncExitStack, closing
+from typing import Annotated
 
 import typer
 
+from tenfold.bench.harness.additions import from_extensions
 from tenfold.bench.harness.drivers import datasets
-from tenfold.bench.harness.drivers.datasets import Dataset, RedisKeys
+from tenfold.bench.harness.drivers.datasets import Dataset, RedisKeys, Service
 from tenfold.bench.harness.load import ProcessUsage
 from tenfold.bench.harness.points import Rows, every_field
 from tenfold.bench.harness.report import DEFAULT_OUT, INTERRUPTED, OutOption, QuickOption, Report
 from tenfold.bench.harness.targets import Target, describe_missed, render_targets
 from tenfold.bench.internal.space.backup_memory import measure_backup_memory
-from tenfold.bench.internal.space.cassandra_rows import CassandraRows
-from tenfold.bench.internal.space.graphs import MEASURED_RELATIONSHIPS, measure_graphs
-from tenfold.bench.internal.space.mongo_documents import MongoDocuments
 from tenfold.bench.internal.space.shapes.catalog import SHAPES
 from tenfold.bench.internal.space.shapes.runner import GROWTH, ShapeResult, measure_shape, render_shapes
 from tenfold.bench.internal.space.usage import MIB, disk_mib_by_folder
@@ -54,32 +52,24 @@ DISK_ALLOWANCE_MIB = 100.0
 """After the deletes, a node may use `DISK_AMPLIFICATION_MAX` times the size of the remaining records, plus this."""
 BACKUP_MEMORY_MIB_MAX = 100.0
 
+Measurement = Callable[[int, int], Awaitable[tuple[list[Target], list[dict[str, float]]]]]
+"""Measures a service that fits no `Dataset`. It takes the growth and the divisor of all sizes.
 
-class Service(NamedTuple):
-    """A dataset to measure. With `is_backed_up`, the memory of a backup and a restore is measured too."""
+It returns its own targets, and the microseconds of CPU of each operation at the smaller and at the larger size."""
 
-    kind: type[Dataset]
-    records: int
-    """The smaller of the two sizes."""
-    record_bytes: int
-    is_backed_up: bool = False
-
-
-SERVICES = {
+SERVICES: dict[str, Service] = {
     "keys": Service(datasets.Keys, 15_000, KIB, is_backed_up=True),
     "messages": Service(datasets.Messages, 4000, KIB),
     "records": Service(datasets.StreamRecords, 10_000, KIB),
-    "items": Service(datasets.Items, 4000, KIB),
     "small-objects": Service(datasets.Objects, 600, 16 * KIB),
     "large-objects": Service(datasets.Objects, 40, 512 * KIB, is_backed_up=True),
-    "documents": Service(datasets.Documents, 2000, KIB // 2),
     "redis": Service(RedisKeys, 4000, KIB),
-    "cassandra": Service(CassandraRows, 2000, KIB),
-    "mongodb": Service(MongoDocuments, 2000, KIB // 2),
+    **from_extensions("space", "SERVICES"),
 }
-GRAPHS = "graphs"
-GROUPS = {"services": (*SERVICES, GRAPHS), "shapes": tuple(SHAPES)}
-NAMES = (*GROUPS, *SERVICES, GRAPHS, *SHAPES)
+PROTOCOLS = list(dict.fromkeys(protocol for service in SERVICES.values() for protocol in service.kind.protocols))
+MEASUREMENTS: dict[str, Measurement] = from_extensions("space", "MEASUREMENTS")
+GROUPS = {"services": (*SERVICES, *MEASUREMENTS), "shapes": tuple(SHAPES)}
+NAMES = (*GROUPS, *SERVICES, *MEASUREMENTS, *SHAPES)
 NODES_MAX = 5
 
 
@@ -152,12 +142,6 @@ def _cpu_growth_targets(dataset_name: str, small_us: dict[str, float], large_us:
     return targets
 
 
-async def _measure_graphs(divisor: int) -> list[Target]:
-    targets, load_us = await measure_graphs(GROWTH, divisor)
-    small_us, large_us = ({f"load of {MEASURED_RELATIONSHIPS} relationships": cost_us} for cost_us in load_us)
-    return targets + _cpu_growth_targets(GRAPHS, small_us, large_us)
-
-
 async def measure_service(name: str, settle: Callable[[], Awaitable[None]], *, quick: bool) -> list[Target]:
     """Measure one service in a cluster of its own. Raises WrongDataError if it loses or changes a record.
 
@@ -165,27 +149,17 @@ async def measure_service(name: str, settle: Callable[[], Awaitable[None]], *, q
     divides the sizes and the number of reads by `QUICK_DIVISOR`.
     """
     divisor = QUICK_DIVISOR if quick else 1
-    if name == GRAPHS:
-        targets = await _measure_graphs(divisor)
+    if name in MEASUREMENTS:
+        targets, costs_us = await MEASUREMENTS[name](GROWTH, divisor)
         await settle()
-        return targets
+        return targets + _cpu_growth_targets(name, *costs_us)
     service = SERVICES[name]
     service = service._replace(records=service.records // divisor)
     async with AsyncExitStack() as stack:
-        cluster = await stack.enter_async_context(
-            LocalCluster(nodes=1, shards=2, protocols=["redis", "elasticsearch", "mongodb", "cassandra"])
-        )
+        cluster = await stack.enter_async_context(LocalCluster(nodes=1, shards=2, protocols=PROTOCOLS))
         client = Client.from_directory(cluster.layout.root, deadline_s=datasets.DEADLINE_S)
         await stack.enter_async_context(client)
-        dataset: Dataset
-        if service.kind is RedisKeys:
-            dataset = RedisKeys(client, name, service.record_bytes, cluster.env()["REDIS_URL"])
-            stack.callback(dataset.close)
-        elif issubclass(service.kind, MongoDocuments | CassandraRows):
-            dataset = service.kind(client, name, service.record_bytes, cluster.env())
-            stack.callback(dataset.close)
-        else:
-            dataset = service.kind(client, name, service.record_bytes)
+        dataset = stack.enter_context(closing(service.kind.open(client, name, service.record_bytes, cluster.env())))
         await dataset.create()
         targets = await _measure_sizes(cluster, dataset, service, READS // divisor)
         await _in_batches(dataset.remove, len(dataset.live) - service.records)

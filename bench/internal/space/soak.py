@@ -12,7 +12,7 @@ import asyncio
 import itertools
 import math
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from statistics import linear_regression, median, stdev
@@ -20,6 +20,7 @@ from typing import Annotated, NamedTuple
 
 import typer
 
+from tenfold.bench.harness.additions import from_extensions
 from tenfold.bench.harness.drivers import datasets
 from tenfold.bench.harness.drivers.datasets import Dataset, RedisKeys, WrongDataError
 from tenfold.bench.harness.faults import injected
@@ -70,6 +71,10 @@ LEAK_BLOCKS = 10
 """The slope is fitted to the medians of this many blocks, because neighbouring samples are not independent."""
 LEAK_STANDARD_ERRORS = 3
 
+FURTHER_SERVICES = {
+    name: service for name, service in from_extensions("space", "SERVICES").items() if service.soak_records_per_round
+}
+PROTOCOLS = ["redis", *(protocol for service in FURTHER_SERVICES.values() for protocol in service.kind.protocols)]
 
 Points = Sequence[tuple[float, float]]
 """Seconds into the run, and a measurement."""
@@ -108,18 +113,20 @@ class Results:
     """For each dataset and for `ALL_WORK`, the CPU time of all nodes for replacing one record, over the run."""
 
 
-def _plan_loads(client: Client, redis_keys: RedisKeys) -> list[Load]:
+def _plan_loads(client: Client, variables: Mapping[str, str]) -> list[Load]:
     """Return a dataset for each service, with the number of records that it gets per round."""
     return [
         Load(datasets.Keys(client, "keys", KIB), 100),
         Load(datasets.Locks(client, "locks", KIB // 8), 20),
         Load(datasets.Messages(client, "messages", KIB), 50),
         Load(datasets.StreamRecords(client, "records", KIB), 100),
-        Load(datasets.Items(client, "items", KIB), 40),
         Load(datasets.Objects(client, "small-objects", 8 * KIB), 6),
         Load(datasets.Objects(client, "large-objects", 512 * KIB), 1),
-        Load(datasets.Documents(client, "documents", KIB // 2), 20),
-        Load(redis_keys, 50),
+        Load(RedisKeys.open(client, "redis", KIB, variables), 50),
+        *(
+            Load(service.kind.open(client, name, service.record_bytes, variables), service.soak_records_per_round)
+            for name, service in FURTHER_SERVICES.items()
+        ),
     ]
 
 
@@ -317,11 +324,15 @@ async def soak(
     """Write and delete in every service under faults, and check that disk, memory and CPU use level off."""
     duration_s = parse_duration(duration)
     async with (
-        LocalCluster(nodes=NODES, shards=SHARDS, protocols=["redis", "elasticsearch"]) as cluster,
+        LocalCluster(nodes=NODES, shards=SHARDS, protocols=PROTOCOLS) as cluster,
         Client.from_directory(cluster.layout.root, deadline_s=datasets.DEADLINE_S) as client,
     ):
-        with closing(RedisKeys(client, "redis", KIB, cluster.env()["REDIS_URL"])) as redis_keys:
-            results = await Soak(cluster, duration_s).run(_plan_loads(client, redis_keys))
+        loads = _plan_loads(client, cluster.env())
+        try:
+            results = await Soak(cluster, duration_s).run(loads)
+        finally:
+            for load in loads:
+                load.dataset.close()
     targets = judge_levelling(results.samples, duration_s) + judge_costs(results.cpu_us_per_record, duration_s)
     summary = (
         f"{results.written_mib:.0f} MiB written, {results.live_mib:.0f} MiB live, {len(results.faults)} faults; "

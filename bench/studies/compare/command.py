@@ -15,6 +15,7 @@ from typing import Annotated
 
 import typer
 
+from tenfold.bench.harness.additions import from_extensions
 from tenfold.bench.harness.host import check_host
 from tenfold.bench.harness.options import parse_names
 from tenfold.bench.harness.report import DEFAULT_OUT, INTERRUPTED, Document, OutOption, QuickOption, Report
@@ -23,22 +24,15 @@ from tenfold.bench.studies.compare.bounds import read_bounds
 from tenfold.bench.studies.compare.comparisons import (
     blob,
     cache,
-    edge,
-    items,
     kafka,
     kv,
     lock,
-    memcached,
     minio,
-    mongodb,
     queue,
     requests,
     resources,
-    search,
     separate_clients,
-    sql,
     stream,
-    zookeeper,
 )
 from tenfold.bench.studies.compare.guards import Comparison, Guard, Verdict
 from tenfold.client.cli.command import command
@@ -64,21 +58,15 @@ COMPARISONS: dict[str, Part] = {
     "blob": blob.compare_with_files_and_tcp,
     "minio": minio.compare_with_minio,
     "cache": cache.compare_with_redis,
-    "edge": edge.compare_with_nginx,
     "etcd": kv.compare_with_etcd,
     "clients": separate_clients.compare_with_etcd,
-    "items": items.compare_with_puts,
     "lock": lock.compare_with_zookeeper,
     "queue": queue.compare_with_rabbitmq,
     "full": queue.compare_backlogs,
     "requests": requests.compare_single_requests,
-    "search": search.compare_with_fts5,
-    "sql": sql.compare_with_postgres,
     "stream": stream.compare_with_nats,
     "kafka": kafka.compare_with_kafka,
-    "memcached": memcached.compare_with_memcached,
-    "mongodb": mongodb.compare_with_replica_set,
-    "zookeeper": zookeeper.compare_with_zookeeper,
+    **from_extensions("compare", "COMPARISONS"),
     "idle": resources.compare_idle_cpu,
 }
 PARTS = (*COMPARISONS, "memory")

@@ -60,7 +60,6 @@ WRITES_BY_SERVICE = {
     "queues": (Work.SEND,),
     "streams": (Work.PRODUCE,),
     "blobs": (Work.BLOB_COPIES, Work.BLOB_CODED),
-    "postgres": (Work.INSERT,),
 }
 READS = {"linearizable": Work.GET_LINEARIZABLE, "lease": Work.GET_LEASE, "stale": Work.GET_STALE}
 MIXES = {"a": Work.MIX_A, "b": Work.MIX_B, "c": Work.MIX_C}

@@ -20,7 +20,7 @@ from tenfold.bench.studies.replication.plan import GRID_CALLERS, SELECTABLE_TOPI
 from tenfold.bench.studies.replication.report import build_report
 from tenfold.bench.studies.replication.runner import run_plan
 from tenfold.bench.studies.replication.selection import SETTINGS, topics_of, with_topics_for
-from tenfold.bench.studies.replication.testbed import describe_missing_postgres
+from tenfold.bench.studies.replication.testbed import WRITERS
 from tenfold.chaos.base.report.plots import NO_PLOT
 from tenfold.client.cli.command import command, was_passed
 from tenfold.client.cli.output import Exit, Output, fail, note
@@ -30,6 +30,9 @@ from tenfold.cluster.limits import DEFAULT
 Number = TypeVar("Number", bound=float)
 
 app = typer.Typer()
+
+SERVICES = WRITES_BY_SERVICE | {name: (writer.work,) for name, writer in WRITERS.items()}
+"""The writes of each value of `--service`."""
 
 CALLERS = (1, 4, 16, 64, 256)
 RTT_MS_MAX = 400
@@ -67,7 +70,7 @@ Services = Annotated[
     str | None,
     typer.Option(
         "--service",
-        help=f"Compare the writes of these services: {', '.join(WRITES_BY_SERVICE)}. Default: all that are installed.",
+        help=f"Compare the writes of these services: {', '.join(SERVICES)}. Default: all that are installed.",
     ),
 ]
 Rounds = Annotated[
@@ -129,7 +132,7 @@ async def replication(
     batches = parse_integers("--batch", batch, COUNT, low=1, high=BATCH_MAX)
     value_sizes = parse_integers("--value-size", value_size, BYTES, low=1, high=DEFAULT.value_bytes_max)
     plan = Plan(
-        writes=tuple(work for name in _choose_services(service) for work in WRITES_BY_SERVICE[name]),
+        writes=tuple(work for name in _choose_services(service) for work in SERVICES[name]),
         reads=tuple(READS[level] for level in parse_names("--consistency", consistency, READS)),
         replicas=_with_baseline(BASE_REPLICAS, replica_counts),
         rtts_ms=_with_baseline(0.0, rtts_ms),
@@ -178,10 +181,11 @@ def _with_baseline(baseline: Number, values: Iterable[Number]) -> tuple[Number, 
 
 def _choose_services(option: str | None) -> list[str]:
     """Return the services that `--service` names, or by default all that this host can run."""
-    services = list(WRITES_BY_SERVICE) if option is None else parse_names("--service", option, WRITES_BY_SERVICE)
-    if "postgres" in services and (reason := describe_missing_postgres()):
-        if option is not None:
-            raise invalid("--service", reason)
-        note(f"bench: Postgres is left out: {reason}")
-        services.remove("postgres")
+    services = list(SERVICES) if option is None else parse_names("--service", option, SERVICES)
+    for name, writer in WRITERS.items():
+        if name in services and (reason := writer.describe_missing()):
+            if option is not None:
+                raise invalid("--service", reason)
+            note(f"bench: {name.capitalize()} is left out: {reason}")
+            services.remove(name)
     return services

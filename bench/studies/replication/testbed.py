@@ -1,23 +1,22 @@
 """One cluster of the replication benchmark: its data, its requests, and the faults of a setup.
 
-The cluster has one node per replica and a single shard, so "the leader" and "a follower" each name one node. Postgres
-elects its own primary, which may be another node.
+The cluster has one node per replica and a single shard, so "the leader" and "a follower" each name one node. An
+extension's service may elect its own leader, which may be another node.
 
 A setup is a cluster's size and transport, with the faults to inject. A case is one load on one setup.
 """
 
 from __future__ import annotations
 
-import json
 import os
 from collections.abc import AsyncIterator, Collection
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from functools import partial
-from pathlib import Path
-from typing import TYPE_CHECKING, cast
+from typing import ClassVar, Protocol, cast
 
 from msgspec.structs import replace
 
+from tenfold.bench.harness.additions import from_extensions
 from tenfold.bench.harness.cluster import BenchCluster, RandomData
 from tenfold.bench.harness.drivers.distributions import Distribution
 from tenfold.bench.harness.drivers.workloads import WORKLOADS, Load, default_load
@@ -35,32 +34,38 @@ from tenfold.bench.studies.replication.cases import (
 )
 from tenfold.bench.studies.replication.checked_keys import CheckedKeys
 from tenfold.client.kv import Consistency
-from tenfold.client.node_roles import POSTGRES_STATE_KEY
-from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.formats.chunks import BLOCK_BYTES
-from tenfold.cluster.local.launcher import poll_until
-from tenfold.extensions.postgres.commands.replication import ElectionState
-from tenfold.extensions.postgres.engine import programs
-
-if TYPE_CHECKING:
-    from psycopg import AsyncConnection
 
 SHARD = 1
 """The cluster's only data shard."""
 READ_LEVELS = {work: cast("Consistency", level) for level, work in READS.items()}
 BLOB_BYTES = BLOCK_BYTES
 """The smallest object that is erasure-coded."""
-POSTGRES_TIMEOUT_S = 120.0
-POSTGRES_POLL_S = 0.1
 
 
-def describe_missing_postgres() -> str:
-    """Return why this host cannot run Postgres, or "" if it can."""
-    try:
-        programs.find(Path(os.devnull))  # No cluster exists yet whose data would need a certain version.
-    except LookupError as error:
-        return str(error)
-    return ""
+class Writer(Protocol):
+    """The writes of an extension's service, which replicates by itself."""
+
+    work: ClassVar[Work]
+
+    def __init__(self, cluster: BenchCluster) -> None: ...
+
+    @staticmethod
+    def describe_missing() -> str:
+        """Return why this host cannot run the service, or "" if it can."""
+
+    async def prepare(self) -> None: ...
+
+    async def write(self, value: bytes) -> None: ...
+
+    async def find_leader(self) -> str | None:
+        """Return the node that commits the writes, or None if the service has not been started."""
+
+    async def close(self) -> None: ...
+
+
+WRITERS: dict[str, type[Writer]] = from_extensions("replication", "WRITERS")
+"""By their names in `--service`."""
 
 
 def _one_way_delay_s(rtt_ms: float) -> float:
@@ -90,7 +95,7 @@ class Testbed:
         self._data = RandomData(seed=1)
         self._keys = CheckedKeys(cluster)
         self._loads: dict[Work, Load] = {}
-        self._postgres: AsyncConnection | None = None
+        self._writers = {writer.work: writer(cluster) for writer in WRITERS.values()}
 
     async def prepare(self, works: Collection[Work]) -> None:
         """Create the keys, queue, topic, buckets and table that `works` need."""
@@ -99,14 +104,12 @@ class Testbed:
             await WORKLOADS[load.service](self._client, load).prepare()
         if any(work in READ_LEVELS or work in READ_SHARES for work in works):
             await self._keys.prepare()
-        if Work.INSERT in works:
-            await self._execute_sql("create table if not exists bench (value bytea)")
-            message = "Postgres did not start on every node; run without it, as in --service keys,queues"
-            await poll_until(self._is_postgres_on_all_nodes, POSTGRES_TIMEOUT_S, message, POSTGRES_POLL_S)
+        for work in self._writers.keys() & works:
+            await self._writers[work].prepare()
 
     async def close(self) -> None:
-        if self._postgres is not None:
-            await self._postgres.close()
+        for writer in self._writers.values():
+            await writer.close()
 
     # -- requests ------------------------------------------------------------------------------------------------------
 
@@ -114,7 +117,7 @@ class Testbed:
         """Return the operation that sends one request of `case`."""
         if case.batch > 1:
             return self._data.batch_operation(self.cluster.put_all, case.batch)
-        if case.work in (Work.PUT, Work.INSERT):
+        if case.work is Work.PUT or case.work in self._writers:
             return partial(self._insert, case.work, os.urandom(case.value_bytes))
         distribution = Distribution.ZIPF if case.is_zipfian else Distribution.UNIFORM
         if case.work in READ_LEVELS:
@@ -127,46 +130,24 @@ class Testbed:
         return WORKLOADS[load.service](self._client, load).operation
 
     async def _insert(self, work: Work, value: bytes) -> int:
-        """Write a new key, or a new row of Postgres."""
+        """Write a new key, or a new record of an extension's service."""
         if work is Work.PUT:
             await self._client.kv.put(self._data.next_key(), value)
         else:
-            await self._execute_sql("insert into bench values (%s)", value)
+            await self._writers[work].write(value)
         return 1
-
-    async def _execute_sql(self, statement: str, *parameters: bytes) -> None:
-        """Run a statement in a transaction of its own, and reconnect if needed. Raises Unavailable."""
-        import psycopg  # It is slow to import.
-
-        try:
-            if self._postgres is None or self._postgres.closed:
-                url = self.cluster.local.env()["DATABASE_URL"]
-                self._postgres = await psycopg.AsyncConnection.connect(url, autocommit=True)
-            await self._postgres.execute(statement.encode(), parameters)
-        except psycopg.OperationalError as error:
-            raise TenfoldError(Code.UNAVAILABLE, f"Postgres: {error}") from error
 
     # -- roles ---------------------------------------------------------------------------------------------------------
 
-    async def _read_postgres_state(self) -> ElectionState | None:
-        """Return the stored state of the Postgres election, or None if Postgres has not been started."""
-        entry = await self._client.kv.get(POSTGRES_STATE_KEY)
-        return None if entry is None else cast("ElectionState", json.loads(entry.value))
-
-    async def _is_postgres_on_all_nodes(self) -> bool:
-        """Return whether Postgres has started on every node, which shows in all nodes being voters in its election."""
-        state = await self._read_postgres_state()
-        return state is not None and len(state["voters"]) == len(self.cluster.local.nodes)
-
     async def find_leader(self, work: Work) -> str:
-        """Return the node that commits `work`: the shard's leader, or the Postgres primary."""
-        if work is Work.INSERT and (state := await self._read_postgres_state()) is not None:
-            return state["primary"]
+        """Return the node that commits `work`: the shard's leader, or the one that its service has elected."""
+        if work in self._writers and (leader := await self._writers[work].find_leader()):
+            return leader
         return (await self.cluster.local.wait_ready())[SHARD]
 
     async def _find_follower(self) -> str:
         """Return a node that is a follower for every service. A cluster of three nodes always has one."""
-        leaders = {await self.find_leader(Work.PUT), await self.find_leader(Work.INSERT)}
+        leaders = {await self.find_leader(work) for work in (Work.PUT, *self._writers)}
         return next(node for node in self.cluster.local.nodes if node not in leaders)
 
     # -- faults --------------------------------------------------------------------------------------------------------

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from types import MappingProxyType
 
-from tenfold.bench.internal.space.shapes import keys, locks, stores, streams
+from tenfold.bench.harness.additions import from_extensions
+from tenfold.bench.internal.space.shapes import keys, locks, stores
 from tenfold.bench.internal.space.shapes.trial import Shape
-from tenfold.client.stream.topics import PARTITIONS_MAX
 from tenfold.cluster.limits import DEFAULT, MIB
 
 SHAPES = MappingProxyType(
@@ -32,10 +32,7 @@ SHAPES = MappingProxyType(
         "old-versions": Shape(stores.old_versions, 10_000, "version"),
         "full-listing": Shape(stores.full_listing, 1000, "key"),
         "sorted-set": Shape(stores.sorted_set, 1_000_000, "member", needs_warm_up=False),
-        "idle-consumer": Shape(streams.idle_consumer, PARTITIONS_MAX, "put"),
-        "waiting-readers": Shape(streams.waiting_readers, 1000, "reader"),
-        "wide-transaction": Shape(streams.wide_transaction, PARTITIONS_MAX, "partition"),
-        "largest-produce": Shape(streams.largest_produce, 63, "MiB"),
-        "fullest-batch": Shape(streams.fullest_batch, 500_000, "record"),
+        "waiting-readers": Shape(stores.waiting_readers, 1000, "reader"),
+        **from_extensions("space", "SHAPES"),
     }
 )

@@ -65,7 +65,7 @@ async def measure_shape(name: str, shape: Shape, nodes: int) -> ShapeResult:
     note(f"bench: {name}")
     measurements = []
     async with (
-        LocalCluster(nodes=nodes, shards=1, protocols=["redis", "kafka"]) as cluster,
+        LocalCluster(nodes=nodes, shards=1, protocols=["redis", *shape.protocols]) as cluster,
         Client.from_directory(cluster.layout.root, deadline_s=DEADLINE_S) as client,
         running_bystander(cluster.layout.root) as bystander,
     ):

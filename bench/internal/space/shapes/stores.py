@@ -1,4 +1,4 @@
-"""Shapes of queues, blobs and the cache."""
+"""Shapes of queues, streams, blobs and the cache."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import asyncio
 import random
 from contextlib import closing
 
-from tenfold.bench.harness.drivers.datasets import RedisKeys
-from tenfold.bench.internal.space.shapes.trial import Trial
+from tenfold.bench.harness.drivers.datasets import DEADLINE_S, RedisKeys
+from tenfold.bench.internal.space.shapes.trial import START_S, Trial
 from tenfold.client.core.tasks import map_concurrently
 from tenfold.cluster.limits import KIB
 
@@ -110,3 +110,14 @@ async def sorted_set(trial: Trial, size: int) -> None:
         async with trial.measuring(size):
             trial.expect(await redis.execute((b"ZCARD", key)), [size], "members")
             await redis.execute((b"ZSCAN", key, b"0", b"COUNT", b"10"))
+
+
+async def waiting_readers(trial: Trial, size: int) -> None:
+    """One large record wakes `size` readers."""
+    stream = trial.client.stream
+    await stream.create(trial.name)
+    pages = asyncio.gather(*(stream.read(trial.name, 0, 0, wait=DEADLINE_S) for _ in range(size)))
+    await asyncio.sleep(START_S)
+    async with trial.measuring(size):
+        await stream.produce(trial.name, random.randbytes(100 * KIB))
+        trial.expect(sum(map(len, await pages)), size, "records read")

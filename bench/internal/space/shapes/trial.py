@@ -22,6 +22,8 @@ BLOCK_WINDOW_S = 2.0
 LIGHT_LOAD_PAUSE_S = 0.005
 RESET_PEAK_MEMORY = "5"
 """The command for /proc/PID/clear_refs; see proc(5)."""
+START_S = 0.5
+"""The time that requests get to reach the node and begin to wait."""
 
 
 class Shape(NamedTuple):
@@ -31,6 +33,8 @@ class Shape(NamedTuple):
     size: int
     result: str
     needs_warm_up: bool = True
+    protocols: tuple[str, ...] = ()
+    """The protocols that the cluster must serve beside that of Redis."""
 
 
 class Measurement(NamedTuple):

@@ -12,6 +12,7 @@ from functools import partial
 from inspect import isawaitable
 from time import perf_counter
 
+from tenfold.bench.harness.additions import describe_missing_protocol
 from tenfold.bench.harness.cluster import BenchCluster
 from tenfold.bench.harness.load import Figures, log_figures
 from tenfold.bench.harness.peers.disk import measure_plain_files
@@ -40,7 +41,7 @@ async def compare_with_files_and_tcp(rounds: int, seconds: float) -> list[Compar
             "get": partial(blob.get, BUCKET, "python"),
             "tcp": sender.download,
         }
-        if not describe_missing_package("boto3"):
+        if not (describe_missing_protocol("s3") or describe_missing_package("boto3")):
             transfers |= _boto3_transfers(cluster.local.env(), data)
         directory = cluster.local.layout.root
         for number in range(1, rounds + 1):

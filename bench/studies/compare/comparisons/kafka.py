@@ -16,6 +16,7 @@ from contextlib import AsyncExitStack, closing
 from functools import partial
 from typing import NamedTuple
 
+from tenfold.bench.harness.additions import describe_missing_protocol
 from tenfold.bench.harness.cluster import BenchCluster
 from tenfold.bench.harness.drivers.kafka import IN_FLIGHT_MAX, KafkaProducer, measure_consumer, temporary_topic
 from tenfold.bench.harness.load import Figures, Measurement, Phase, ProcessUsage, measure_round, wait_until_idle
@@ -73,7 +74,7 @@ class _Outcome(NamedTuple):
 
 async def compare_with_kafka(rounds: int, seconds: float) -> list[Comparison]:
     """Compare the records per second of one producer or consumer, on a topic with one partition."""
-    skip_reason = describe_missing()
+    skip_reason = describe_missing_protocol("kafka") or describe_missing()
     outcomes = dict.fromkeys(LOADS, _Outcome([], "")) if skip_reason else await _measure_loads(rounds, seconds)
     return [
         higher_is_better(

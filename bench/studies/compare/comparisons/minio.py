@@ -8,6 +8,7 @@ from contextlib import AsyncExitStack
 from functools import partial
 from typing import NamedTuple
 
+from tenfold.bench.harness.additions import describe_missing_protocol
 from tenfold.bench.harness.cluster import BenchCluster
 from tenfold.bench.harness.drivers.s3 import S3Client, S3Endpoint
 from tenfold.bench.harness.load import Figures, Phase, ProcessUsage, measure_round, measure_window, wait_until_idle
@@ -54,7 +55,7 @@ class _System(NamedTuple):
 
 async def compare_with_minio(rounds: int, seconds: float) -> list[Comparison]:
     """Compare the requests per second for small and for large objects."""
-    skip_reason = minio.describe_missing()
+    skip_reason = describe_missing_protocol("s3") or minio.describe_missing()
     results = {} if skip_reason else await _measure_loads(rounds, seconds)
     return [
         higher_is_better(

@@ -17,6 +17,7 @@ from statistics import median
 from time import perf_counter
 from typing import TYPE_CHECKING
 
+from tenfold.bench.harness.additions import describe_missing_protocol
 from tenfold.bench.harness.cluster import VALUE_BYTES, BenchCluster
 from tenfold.bench.harness.load import Figures, log_figures
 from tenfold.bench.harness.peers import postgres, redis
@@ -60,7 +61,7 @@ SendersBySide = Mapping[str, Sender]
 async def compare_single_requests(rounds: int, seconds: float) -> list[Comparison]:
     """Compare one caller's median latency. In a round, each kind of request takes `seconds` for both sides together."""
     redis_skip_reason = redis.describe_missing() or describe_missing_package("redis", extra="examples")
-    postgres_skip_reason = postgres.describe_missing()
+    postgres_skip_reason = describe_missing_protocol("postgres") or postgres.describe_missing()
     results: dict[Request, list[Figures]] = {request: [] for request in Request}
     async with AsyncExitStack() as stack:
         cluster = await stack.enter_async_context(BenchCluster(nodes=1, replicas=1))

@@ -16,6 +16,7 @@ from statistics import fmean
 from time import perf_counter
 from typing import NamedTuple
 
+from tenfold.bench.harness.additions import describe_missing_protocol
 from tenfold.bench.harness.cluster import VALUE_BYTES, BenchCluster
 from tenfold.bench.harness.drivers.kafka import KafkaProducer
 from tenfold.bench.harness.load import Figures, ProcessUsage, measure_round, measure_window
@@ -63,7 +64,9 @@ async def compare_with_nats(rounds: int, seconds: float) -> list[Comparison]:
 
     All four comparisons are skipped without confluent-kafka, and the two against JetStream are skipped without NATS.
     """
-    kafka_skip_reason = describe_missing_package("confluent-kafka", "confluent_kafka")
+    kafka_skip_reason = describe_missing_protocol("kafka") or describe_missing_package(
+        "confluent-kafka", "confluent_kafka"
+    )
     nats_skip_reason = kafka_skip_reason or nats.describe_missing()
     results: list[Figures] = []
     delays: list[Figures] = []

@@ -75,7 +75,8 @@ def run(tmp_path, monkeypatch, capsys):
     def run_with(run_plan, arguments, plots):
         if not plots:
             monkeypatch.setitem(sys.modules, "matplotlib", None)
-        monkeypatch.setattr(replication, "describe_missing_postgres", lambda: "")
+        for writer in replication.WRITERS.values():
+            monkeypatch.setattr(writer, "describe_missing", lambda: "")
         monkeypatch.setattr(replication, "run_plan", run_plan)
         return run_app(compose(arguments), arguments)
 

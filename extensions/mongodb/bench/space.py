@@ -7,8 +7,9 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any
 
-from tenfold.bench.harness.drivers.datasets import Dataset
+from tenfold.bench.harness.drivers.datasets import Dataset, Service
 from tenfold.client.client import Client
+from tenfold.cluster.limits import KIB
 
 STATES = ("new", "paid", "sent")
 
@@ -16,12 +17,18 @@ STATES = ("new", "paid", "sent")
 class MongoDocuments(Dataset):
     """Documents with three indexes. A read uses the partial one. `variables` are those of `tenfold env`."""
 
+    protocols = ("mongodb",)
+
     def __init__(self, client: Client, name: str, record_bytes: int, variables: Mapping[str, str]) -> None:
         from pymongo import MongoClient  # Imported late, because every `bench` command loads this module.
 
         super().__init__(client, name, record_bytes)
         self._driver: MongoClient[dict[str, Any]] = MongoClient(variables["MONGODB_URI"])
         self._collection = self._driver.bench[name]
+
+    @classmethod
+    def open(cls, client: Client, name: str, record_bytes: int, variables: Mapping[str, str]) -> Dataset:
+        return cls(client, name, record_bytes, variables)
 
     async def create(self) -> None:
         from pymongo import IndexModel
@@ -65,3 +72,6 @@ class MongoDocuments(Dataset):
     async def _read_all(self) -> Mapping[str, bytes | None]:
         documents = await asyncio.to_thread(self._collection.find().to_list)
         return {document["name"]: document["content"] for document in documents}
+
+
+SERVICES = {"mongodb": Service(MongoDocuments, 2000, KIB // 2)}

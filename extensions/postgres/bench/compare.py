@@ -63,3 +63,6 @@ async def _measure_tps(url: str, script: str, seconds: float) -> float:
     output = await run_program("pgbench", "-n", "-b", script, "-c", str(CLIENTS), "-T", str(whole_seconds), url)
     # Older versions of pgbench print two rates. The last one excludes the time to connect.
     return float(re.findall(r"tps = ([\d.]+)", output)[-1])
+
+
+COMPARISONS = {"sql": compare_with_postgres}

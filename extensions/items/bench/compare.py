@@ -105,3 +105,6 @@ async def _prepare_transactions(client: Client, data: RandomData, count: int) ->
         return 1
 
     return write_pair
+
+
+COMPARISONS = {"items": compare_with_puts}

@@ -1,13 +1,15 @@
 """The edge comparison stops its load generator when a measurement fails."""
 
 import asyncio
+import shutil
 import signal
 import sys
 from unittest.mock import MagicMock
 
 import pytest
 
-from tenfold.bench.studies.compare.comparisons import edge
+from tenfold.extensions.edge.bench import compare as edge
+from tenfold.extensions.edge.bench import nginx
 
 IDLE_PROCESS = (sys.executable, "-S", "-c", "import signal; signal.pause()")
 
@@ -35,3 +37,12 @@ async def test_wrk_is_killed_if_the_puts_cannot_be_measured(monkeypatch):
         if wrk.returncode is None:
             wrk.kill()
             await wrk.wait()
+
+
+@pytest.mark.skipif(not all(map(shutil.which, nginx.PROGRAMS)), reason="nginx or wrk is not installed")
+@pytest.mark.extended
+@pytest.mark.timed
+async def test_the_edge_is_measured_beside_nginx_and_so_are_puts_beside_both():
+    async with asyncio.timeout(60.0):
+        comparisons = await edge.compare_with_nginx(1, 1.0)
+    assert len(comparisons) == 3 and all(comparison.ratio.median > 0 for comparison in comparisons)

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any
 
 from tenfold.bench.harness.cluster import VALUE_BYTES, BenchCluster
 from tenfold.bench.harness.load import Figures, Operation, ProcessUsage, measure_round, measure_window
-from tenfold.bench.harness.peers.mongodb import ReplicaSet, describe_missing
 from tenfold.bench.harness.peers.servers import enter_temporary_directory
 from tenfold.bench.studies.compare.guards import Comparison, higher_is_better
+from tenfold.extensions.mongodb.bench.replica_set import ReplicaSet, describe_missing
 
 if TYPE_CHECKING:
     from pymongo.asynchronous.collection import AsyncCollection
@@ -90,3 +90,6 @@ async def _prepare_operations(collection: AsyncCollection[dict[str, Any]]) -> di
 
     await collection.insert_many([{"_id": number, **new_fields()} for number in range(DOCUMENTS)])
     return {"insert": insert, "update": update, "find": find}
+
+
+COMPARISONS = {"mongodb": compare_with_replica_set}

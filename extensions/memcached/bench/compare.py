@@ -11,10 +11,10 @@ from contextlib import closing
 
 from tenfold.bench.harness.cluster import VALUE_BYTES, BenchCluster
 from tenfold.bench.harness.load import Figures, log_figures
-from tenfold.bench.harness.peers.memcached import MemcachedServer, describe_missing
 from tenfold.bench.harness.peers.servers import HOST, capture_stdout
 from tenfold.bench.studies.compare.guards import Comparison, higher_is_better
 from tenfold.cluster.security.addresses import split_address
+from tenfold.extensions.memcached.bench.server import MemcachedServer, describe_missing
 
 CONNECTIONS = 64
 KEYS_PER_GET = (1, 16)
@@ -71,3 +71,6 @@ async def _send(port: int, request: bytes, last_line: bytes) -> bytes:
     with closing(writer):
         writer.write(request)
         return await reader.readuntil(last_line)
+
+
+COMPARISONS = {"memcached": compare_with_memcached}

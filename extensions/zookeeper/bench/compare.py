@@ -53,3 +53,6 @@ async def _measure_rounds(rounds: int, seconds: float) -> tuple[list[Figures], s
                 {system: phase.nodes_cpu_us for system, phase in phases.items()},
             )
     return results, zookeeper.warning
+
+
+COMPARISONS = {"zookeeper": compare_with_zookeeper}

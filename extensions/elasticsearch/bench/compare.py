@@ -261,3 +261,6 @@ async def _measure_queries(
         "fts5_p50_ms": percentile(fts5_latencies, 0.5) * 1000,
         "fts5_p99_ms": percentile(fts5_latencies, 0.99) * 1000,
     }
+
+
+COMPARISONS = {"search": compare_with_fts5}

@@ -9,8 +9,9 @@ from cassandra.auth import PlainTextAuthProvider
 from cassandra.cluster import Cluster
 from cassandra.concurrent import execute_concurrent_with_args
 
-from tenfold.bench.harness.drivers.datasets import CALLERS, DEADLINE_S, Dataset
+from tenfold.bench.harness.drivers.datasets import CALLERS, DEADLINE_S, Dataset, Service
 from tenfold.client.client import Client
+from tenfold.cluster.limits import KIB
 
 PARTITIONS = 16
 """The number of partitions is fixed, so that each grows with the table."""
@@ -23,6 +24,8 @@ SCHEMA = (
 class CassandraRows(Dataset):
     """Rows of one table. A read is a slice of ten rows. `variables` are those of `tenfold env`."""
 
+    protocols = ("cassandra",)
+
     def __init__(self, client: Client, name: str, record_bytes: int, variables: Mapping[str, str]) -> None:
         super().__init__(client, name, record_bytes)
         self._driver = Cluster(
@@ -33,6 +36,10 @@ class CassandraRows(Dataset):
             connect_timeout=DEADLINE_S,
             control_connection_timeout=DEADLINE_S,
         )
+
+    @classmethod
+    def open(cls, client: Client, name: str, record_bytes: int, variables: Mapping[str, str]) -> Dataset:
+        return cls(client, name, record_bytes, variables)
 
     async def create(self) -> None:
         await asyncio.to_thread(self._connect)
@@ -65,3 +72,6 @@ class CassandraRows(Dataset):
 
     async def _read_all(self) -> Mapping[str, bytes | None]:
         return await asyncio.to_thread(lambda: dict(self._session.execute("SELECT name, content FROM bench.rows")))
+
+
+SERVICES = {"cassandra": Service(CassandraRows, 2000, KIB)}

@@ -1,4 +1,4 @@
-"""Shapes of streams and Kafka. They send Kafka's requests themselves, so that no client library splits them."""
+"""Kafka's shapes in `tenfold bench growth`. They send requests themselves, so that no client library splits them."""
 
 from __future__ import annotations
 
@@ -10,16 +10,14 @@ from datetime import timedelta
 from typing import Any, NamedTuple
 
 from tenfold.bench.harness.drivers.datasets import DEADLINE_S
-from tenfold.bench.internal.space.shapes.trial import Trial
+from tenfold.bench.internal.space.shapes.trial import START_S, Shape, Trial
+from tenfold.client.stream.topics import PARTITIONS_MAX
 from tenfold.cluster.formats.record_batches import ZSTD, pack
-from tenfold.cluster.limits import KIB, MIB
+from tenfold.cluster.limits import MIB
 
 TIMEOUT = timedelta(seconds=DEADLINE_S)
 SIZE_BYTES = 4
 PUTS = 200
-READ_RECORD_BYTES = 100 * KIB
-START_S = 0.5
-"""The time that requests get to reach the node and begin to wait."""
 
 
 class Broker(NamedTuple):
@@ -87,17 +85,6 @@ async def idle_consumer(trial: Trial, size: int) -> None:
     await asyncio.gather(_fetch(broker, size), write())
 
 
-async def waiting_readers(trial: Trial, size: int) -> None:
-    """One large record wakes `size` readers."""
-    stream = trial.client.stream
-    await stream.create(trial.name)
-    pages = asyncio.gather(*(stream.read(trial.name, 0, 0, wait=DEADLINE_S) for _ in range(size)))
-    await asyncio.sleep(START_S)
-    async with trial.measuring(size):
-        await stream.produce(trial.name, random.randbytes(READ_RECORD_BYTES))
-        trial.expect(sum(map(len, await pages)), size, "records read")
-
-
 async def wide_transaction(trial: Trial, size: int) -> None:
     """A transaction writes to `size` partitions, and one Fetch reads them."""
     broker = await _create_topic(trial, partitions=size)
@@ -129,3 +116,11 @@ async def fullest_batch(trial: Trial, size: int) -> None:
         await _produce(broker, [batch])
         found = await _call(broker, "LIST_OFFSETS", 5, topics=[{"name": trial.name, "partitions": [{"timestamp": 2}]}])
         trial.expect(found.topics[0].partitions[0].offset, size - 1, "offset")
+
+
+SHAPES = {
+    "idle-consumer": Shape(idle_consumer, PARTITIONS_MAX, "put", protocols=("kafka",)),
+    "wide-transaction": Shape(wide_transaction, PARTITIONS_MAX, "partition", protocols=("kafka",)),
+    "largest-produce": Shape(largest_produce, 63, "MiB", protocols=("kafka",)),
+    "fullest-batch": Shape(fullest_batch, 500_000, "record", protocols=("kafka",)),
+}

@@ -19,12 +19,12 @@ import psutil
 
 from tenfold.bench.harness.cluster import BenchCluster, RandomData
 from tenfold.bench.harness.load import Figures, ProcessUsage, log_figures, measure
-from tenfold.bench.harness.peers.nginx import CONNECTIONS, Nginx, describe_missing, responds_ok
 from tenfold.bench.harness.peers.servers import HOST, ServerGroup, capture_stdout, enter_temporary_directory
 from tenfold.bench.studies.compare.guards import Comparison, higher_is_better, lower_is_better
 from tenfold.client.cli.output import note
 from tenfold.client.core.tasks import cancel_and_wait
 from tenfold.cluster.local.free_ports import free_ports
+from tenfold.extensions.edge.bench.nginx import CONNECTIONS, Nginx, describe_missing, responds_ok
 
 WRITERS = 8
 ROUTES = ("proxied", "cached")
@@ -143,3 +143,6 @@ async def _measure_put_p99_ms(cluster: BenchCluster, proxy_address: str, seconds
     finally:
         await cancel_and_wait([wrk])
     return round(phase.latency_ms(0.99), 1)
+
+
+COMPARISONS = {"edge": compare_with_nginx}

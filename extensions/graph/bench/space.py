@@ -69,7 +69,7 @@ class Followers:
 
 class GraphFigures(NamedTuple):
     targets: list[Target]
-    load_us: list[float]
+    load_us: list[dict[str, float]]
     """The CPU time of loading MEASURED_RELATIONSHIPS, at the smaller and at the larger size."""
 
 
@@ -98,7 +98,7 @@ def _measure(session: Session, node_pid: int, growth: int, divisor: int) -> Grap
         Target(traversal, "ms of CPU", TRAVERSAL_MS_MAX, at_least=False, figure=traversal_ms),
         Target(f"graphs: worker with {entities:,} entities", "MiB", MEMORY_MIB_MAX, at_least=False, figure=memory_mib),
     ]
-    return GraphFigures(targets, load_us)
+    return GraphFigures(targets, [{f"load of {MEASURED_RELATIONSHIPS} relationships": cost} for cost in load_us])
 
 
 async def measure_graphs(growth: int, divisor: int) -> GraphFigures:
@@ -110,3 +110,6 @@ async def measure_graphs(growth: int, divisor: int) -> GraphFigures:
         login = variables["NEO4J_USERNAME"], variables["NEO4J_PASSWORD"]
         with GraphDatabase.driver(variables["NEO4J_URI"], auth=login) as driver, driver.session() as session:
             return await asyncio.to_thread(_measure, session, status.pid, growth, divisor)
+
+
+MEASUREMENTS = {"graphs": measure_graphs}
