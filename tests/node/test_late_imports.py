@@ -5,28 +5,25 @@ As in Linux's lockdep, each import is run alone, and the orders are compared. No
 
 import ast
 import json
+import re
 import subprocess
 import sys
 
 import pytest
 
+from tenfold.cluster import extensions
+from tenfold.cluster.extensions import Part
 from tenfold.node.protocols.endpoints.registry import client_modules
-from tests.process.command import REPOSITORY
 
 OUTSIDE_NODES = (
     *("node/backup/", "node/serve/commands", "node/fork_server", "cluster/local/", "cluster/remote/"),
     *("client/cli/", "client/node_roles", "client/ui/", "client/testing/"),
 )
 LOADED_BY_THE_THREAD = (
-    "protocols/*/endpoint",
-    "protocols/*/service",
-    "*/*/dump",
-    "engines/search/attached",
-    "engines/mongodb/requests",
-    "engines/zookeeper/expiry",
-    "protocols/metrics/server",
-    "protocols/typed_grpc/[a-z]*",
+    *((Part.PROTOCOL, module) for module in ("endpoint", "service", "dump")),
+    *((Part.ENGINE, module) for module in ("dump", "snapshot")),
 )
+"""The modules whose names a node computes. The source gives those that it loads by a literal name."""
 START = "import tenfold.node.fork_server as server; server._import_node()"
 LOAD_CLIENT = f"import {', '.join(client_modules())}"
 
@@ -62,11 +59,25 @@ def inversions(first, second):
     return {(statement, second[pair[::-1]], min(pair)) for pair, statement in first.items() if pair[::-1] in second}
 
 
+def sources():
+    """Yield the name and the text of each file that a node can import."""
+    folders = [extensions.ROOT / package for package in ("node", "client", "cluster")]
+    for part in ("engine", "protocols", "client"):
+        folders += extensions.extension_paths(part)
+    for path in (path for folder in folders for path in folder.rglob("*.py")):
+        yield str(path.relative_to(extensions.ROOT)), path.read_text()
+
+
+def loaded_by_the_thread():
+    modules = {name for part, module in LOADED_BY_THE_THREAD for name in extensions.modules(part, module).values()}
+    modules |= {name for _, source in sources() for name in re.findall(r'load_module\("([\w.]+)"\)', source)}
+    modules |= set(map(extensions.module_name, extensions.folders(Part.PROTOCOL)["typed_grpc"].glob("[a-z]*.py")))
+    return sorted({*modules, "tenfold.node.protocols.metrics.server"})
+
+
 def imports_in_functions():
     """Yield each import that may run outside the import thread, with the code that has run before it."""
-    for path in (path for package in ("node", "client", "cluster") for path in (REPOSITORY / package).rglob("*.py")):
-        name = str(path.relative_to(REPOSITORY))
-        source = path.read_text()
+    for name, source in sources():
         if name.startswith(OUTSIDE_NODES) or ("    from " not in source and "    import " not in source):
             continue
         for function in ast.walk(ast.parse(source)):
@@ -85,7 +96,8 @@ def setup_before(file_name, earlier_code):
         return f"{START}; from cryptography import x509"
     if file_name.startswith("extensions/edge/client/"):
         return f"{START}; import tenfold.extensions.edge.protocols.edge.endpoint"
-    return f"{START}; {LOAD_CLIENT}" if file_name.startswith("client/") or "host.client()" in earlier_code else START
+    is_after_client = re.match(r"(extensions/\w+/)?client/", file_name) or "host.client()" in earlier_code
+    return f"{START}; {LOAD_CLIENT}" if is_after_client else START
 
 
 def test_a_package_that_imports_its_module_is_an_inversion(tmp_path):
@@ -101,12 +113,9 @@ def test_a_package_that_imports_its_module_is_an_inversion(tmp_path):
 
 @pytest.mark.long
 def test_the_event_loop_and_the_import_thread_cannot_deadlock():
-    def statements_for(*patterns):
-        paths = [path.relative_to(REPOSITORY) for pattern in patterns for path in REPOSITORY.glob(f"node/{pattern}.py")]
-        return [f"import tenfold.{'.'.join(path.with_suffix('').parts)}" for path in paths]
-
-    late = {*imports_in_functions(), *((statement, START) for statement in statements_for("engines/*/store"))}
-    on_thread = lock_orders(START, [LOAD_CLIENT, *statements_for(*LOADED_BY_THE_THREAD)])
+    stores = extensions.modules(Part.ENGINE, "store").values()
+    late = {*imports_in_functions(), *((f"import {store}", START) for store in stores)}
+    on_thread = lock_orders(START, [LOAD_CLIENT, *(f"import {module}" for module in loaded_by_the_thread())])
     on_loop = {}
     for setup in {setup for _, setup in late}:
         on_loop |= lock_orders(setup, [statement for statement, before in late if before == setup])

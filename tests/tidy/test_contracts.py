@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from tenfold.cluster import extensions
+from tenfold.cluster.extensions import Part
 from tests.tidy import tree
 
 
@@ -25,9 +27,8 @@ def contracts():
 
 
 def test_every_pure_state_machine_is_under_contract():
-    machines = {path.parent.name for path in (tree.ROOT / "node/engines").glob("*/machine.py")} - {"database"}
-    assert machines
-    assert {f"tenfold.node.engines.{name}.machine" for name in machines} <= set(contracts()["pure"]["source_modules"])
+    machines = {module for name, module in extensions.modules(Part.ENGINE, "machine").items() if name != "database"}
+    assert set() < machines <= set(contracts()["pure"]["source_modules"])
 
 
 VIOLATIONS = [

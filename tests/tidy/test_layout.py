@@ -1,10 +1,9 @@
 """Every service has the same parts, in folders of its name."""
 
-import re
-
 import pytest
 
-from tests.tidy import tree
+from tenfold.cluster import extensions
+from tenfold.cluster.extensions import Part
 
 INTERNAL_ENGINES = frozenset({"access", "database", "reset", "two_phase_commit"})
 """These serve other engines, and hold no data of programs."""
@@ -12,28 +11,28 @@ INTERNAL_ENGINES = frozenset({"access", "database", "reset", "two_phase_commit"}
 PROTOCOL_ENGINES = frozenset({"fanout", "mongodb", "zookeeper"})
 """Only a protocol uses these, so they have no native client and no commands."""
 
+DRIVER_ENGINES = frozenset({"graph", "postgres"})
+"""Their clients are the drivers of Neo4j and Postgres."""
+
 OTHER_NAMES = {"postgres": "sql"}
 """The command group and the workload of an engine, where they are not named like it."""
 
-
-def engines():
-    names = set(re.findall(r"^node/engines/(\w+)/", "\n".join(tree.files()), re.MULTILINE))
-    return sorted(names - INTERNAL_ENGINES - PROTOCOL_ENGINES)
+CORE_CHECKS = extensions.ROOT / "chaos/selftest/services"
 
 
-def missing_parts(engine, paths):
-    name = OTHER_NAMES.get(engine, engine)
-    folders = [f"client/cli/commands/{name}/", f"chaos/selftest/services/{name}/"]
-    if engine not in ("graph", "postgres"):  # their clients are the drivers of Neo4j and Postgres
-        folders.append(f"client/{name}/")
-    return [folder for folder in folders if not any(path.startswith(folder) for path in paths)]
+def missing_parts(engine):
+    names_by_part = {
+        "client": {*extensions.folders(Part.CLIENT), *(OTHER_NAMES.get(name, name) for name in DRIVER_ENGINES)},
+        "commands": extensions.folders(Part.COMMANDS),
+        "workload": {path.name for path in (*CORE_CHECKS.iterdir(), *extensions.extension_paths("checks/*"))},
+    }
+    return [part for part, names in names_by_part.items() if OTHER_NAMES.get(engine, engine) not in names]
 
 
-@pytest.mark.parametrize("engine", engines())
+@pytest.mark.parametrize("engine", sorted(extensions.folders(Part.ENGINE).keys() - INTERNAL_ENGINES - PROTOCOL_ENGINES))
 def test_a_service_has_a_client_commands_and_a_workload(engine):
-    assert missing_parts(engine, tree.files()) == []
+    assert missing_parts(engine) == []
 
 
 def test_a_missing_part_is_reported():
-    paths = ["client/kv/__init__.py", "chaos/selftest/services/kv/workload.py"]
-    assert missing_parts("kv", paths) == ["client/cli/commands/kv/"]
+    assert missing_parts("database") == ["client", "commands", "workload"]

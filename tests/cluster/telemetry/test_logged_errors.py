@@ -2,16 +2,14 @@
 
 import ast
 import re
-from pathlib import Path
 
 import pytest
 
-import tenfold.node
 from tenfold.cluster.errors import Code, TenfoldError, invalid, not_found
 from tenfold.cluster.ports import ChannelBroken
 from tenfold.cluster.telemetry.logged_errors import add_error_code, error_fields
+from tests.node.node_source import node_files
 
-NODE = Path(tenfold.node.__file__).parent
 CAUSED_BY_INPUT = {"cannot describe a request", "cannot parse request", "rebuilding the index"}
 """The messages of handlers for libraries that raise anything for a malformed request or a damaged file."""
 
@@ -61,8 +59,8 @@ def hides_traceback(handler):
 @pytest.mark.long
 def test_no_handler_of_every_exception_logs_it_without_a_traceback():
     assert not [
-        f"{path.relative_to(NODE)}:{part.lineno}"
-        for path in NODE.rglob("*.py")
+        f"{path}:{part.lineno}"
+        for path in node_files()
         if re.search("except .*Exception", source := path.read_text())
         for part in ast.walk(ast.parse(source))
         if isinstance(part, ast.ExceptHandler) and hides_traceback(part)

@@ -5,12 +5,12 @@ import re
 import signal
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
 from tenfold.node.storage import failpoints
 from tenfold.node.storage.failpoints import NAMES, VARIABLE, make_failpoint
+from tests.node.node_source import node_files
 
 
 def test_the_nth_hit_of_the_name_acts_once():
@@ -38,6 +38,6 @@ def test_environment_variable_kills_the_process():
 
 
 def test_names_match_the_failpoints_in_the_code():
-    sources = [path.read_text() for path in Path(failpoints.__file__).parents[1].rglob("*.py")]
+    sources = [path.read_text() for path in node_files()]
     places = [name for source in sources for name in re.findall(r'failpoint\("([^"]+)"\)', source)]
     assert sorted(places) == sorted(NAMES)

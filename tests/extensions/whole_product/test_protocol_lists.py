@@ -1,6 +1,7 @@
-"""The lists of protocols that are written by hand agree with the declarations."""
+"""The lists of protocols and folders that are written by hand agree with the declarations."""
 
 import re
+import tomllib
 
 import yaml
 
@@ -14,6 +15,12 @@ PORTS = {protocol.port for protocol in PROTOCOLS.values()}
 def test_the_image_exposes_every_port():
     (exposed,) = re.findall(r"^EXPOSE (.*)", (REPOSITORY / "deploy/Dockerfile").read_text(), re.MULTILINE)
     assert set(map(int, exposed.split())) == {7400, 7490, *PORTS}
+
+
+def test_the_context_of_the_image_has_every_folder_of_the_package():
+    folders = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["tool"]["hatch"]["build"]["targets"]["wheel"]
+    admitted = re.findall(r"^!(.*)", (REPOSITORY / "deploy/Dockerfile.dockerignore").read_text(), re.MULTILINE)
+    assert set(folders["sources"]) <= set(admitted)
 
 
 def test_the_kubernetes_service_has_every_port():
