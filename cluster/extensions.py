@@ -53,6 +53,8 @@ class Manifest(NamedTuple):
     python_api: Mapping[str, Any] = MappingProxyType({})
     """Its page of the reference, if the default does not do. See docs/generate/python_api.py."""
     core_workloads: Mapping[str, str] = MappingProxyType({})
+    in_every_simulation: bool = False
+    """Whether simulated nodes open its store even if no workload uses it. Changing this changes every seed."""
     separate_workloads: Sequence[str] = ()
     """Its workloads that `all` leaves out, so that the seeds and the groups of `all` stay those of earlier releases."""
     old_modules: Mapping[str, str] = MappingProxyType({})

@@ -74,6 +74,7 @@ from tenfold.chaos.selftest.sim.search.coverage import Coverage
 from tenfold.chaos.selftest.sim.search.light import LIGHT_LIMITS, LIGHT_PATCHES, ExpiryTimer
 from tenfold.chaos.selftest.sim.search.pace import Pace
 from tenfold.chaos.selftest.sim.service_oracle import ServiceOracle
+from tenfold.chaos.selftest.sim.stores import omit_unused_stores
 from tenfold.chaos.selftest.sim.workloads.base import SCENARIOS_DURATION_S_MIN, SimulatedWorkload, find_workload_class
 from tenfold.chaos.selftest.sim.workloads.combined import CombinedWorkload, load_workload
 from tenfold.chaos.selftest.sim.workloads.sequences import INTENSITY, SimulatedSequences, limits_for_sequences
@@ -466,6 +467,7 @@ class Run:
         host = simulated_host() if is_workload_file(self.options.workload) else nullcontext()
         try:
             patches = [*self.workload.patches, *(LIGHT_PATCHES if self.options.is_light else ())]
+            patches.append(omit_unused_stores(self.options.workload))
             with self._watchdog.watching(), host, patched(patches):
                 run(self.loop, self._main())
         except (asyncio.CancelledError, Interrupted):

@@ -84,6 +84,13 @@ def load_modules(module_name: str) -> Mapping[str, ModuleType]:
     return LazyMapping(full_names, lambda workload: importlib.import_module(full_names[workload]))
 
 
+def extension_of(workload: str) -> str:
+    """Return the name of the extension that has a workload, or ""."""
+    module = _module_names("simulation").get(workload) or _module_names("workload").get(workload, "")
+    manifests = extensions.manifests().values()
+    return next((manifest.name for manifest in manifests if module.startswith(f"{manifest.package}.")), "")
+
+
 def shown_workload_name(name: str) -> str:
     """Return the name for people to read. Histories and `--json` call the cache's workload `redis`."""
     return "cache" if name == "redis" else name
