@@ -17,6 +17,8 @@ from google.protobuf.message import Message
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ports import ChannelBroken
+from tenfold.cluster.protocols import PROTOCOLS
+from tenfold.cluster.service_specs import SERVICE_SPECS
 from tenfold.proto.gen.dump_pb2 import (
     BrowsedRecord,
     BrowseReply,
@@ -38,13 +40,8 @@ JSON: TypeAlias = Any
 TIMEOUT_S = 30.0
 
 BROWSED_SERVICES = {
-    "mongodb": "protocols.mongodb",
-    "cassandra": "protocols.cassandra",
-    "neo4j": "engines.graph",
-    "zookeeper": "protocols.zookeeper",
-    "sns": "engines.fanout",
-    "redis": "protocols.redis",
-    "memcached": "protocols.redis",
+    **{service: f"protocols.{spec.folder}" for spec in PROTOCOLS.values() for service in spec.browsed},
+    **{service: f"engines.{name}" for name, spec in SERVICE_SPECS.items() for service in spec.browsed},
 }
 """The services that `browse` reads, each with the package of the node that has its records."""
 BROWSED_MAX = 500

@@ -52,6 +52,10 @@ class Manifest(NamedTuple):
     """The names by which a command line may refer to its service, if there are several."""
     python_api: Mapping[str, Any] = MappingProxyType({})
     """Its page of the reference, if the default does not do. See docs/generate/python_api.py."""
+    features: Mapping[str, int] = MappingProxyType({})
+    """The feature flags that a node announces, each with its index in the announcement. A new one takes the next."""
+    key_prefixes: Mapping[str, Mapping[str, Any]] = MappingProxyType({})
+    """The parts of the key-value store that it uses, each with the fields of `SystemKeys` (cluster/access/keys.py)."""
     core_workloads: Mapping[str, str] = MappingProxyType({})
     in_every_simulation: bool = False
     """Whether simulated nodes open its store even if no workload uses it. Changing this changes every seed."""

@@ -163,14 +163,6 @@ class Limits:
     client_backoff_ms_max: int = limit(200, 20, 200)
     client_watch_events_max: int = limit(1024, 1, 16)  # received and not yet taken by the caller
 
-    def routing_key_bytes_max(self, service: str) -> int:
-        """Return the size limit of a routing key, the key whose hash selects the shard for a database operation.
-
-        `service` names the SQLite-backed service that runs the operation (`TxnOp.layer`). The routing key of "items" is
-        an encoded partition key, which ends with a terminator of two bytes.
-        """
-        return self.key_bytes_max + 2 if service == "items" else self.key_bytes_max
-
     @property
     def silence_s(self) -> float:
         """For how long a node may be silent before protocols react: an election timeout, but at least a second."""

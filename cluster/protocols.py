@@ -22,6 +22,7 @@ import msgspec
 from tenfold.cluster import extensions
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.extensions import Part
+from tenfold.cluster.service_specs import SERVICE_SPECS
 
 USER = "tenfold"
 """The user name with which clients of all protocols log in."""
@@ -72,6 +73,8 @@ class Catalogue(msgspec.Struct, forbid_unknown_fields=True, dict=True):
     """The exceptions to the rule that all reads need the right `read`, `writes` need `write`, and the rest `admin`."""
     rank: int = 100
     """Its place among the protocols. Seeded fault schedules and the dashboard's colours depend on that order."""
+    stale_view: str = ""
+    """The state machine whose past state answers the reads under a stale-reads fault, if the protocol needs that."""
 
     @cached_property
     def operations(self) -> Mapping[str, Operation]:
@@ -101,6 +104,10 @@ class ProtocolSpec(msgspec.Struct, forbid_unknown_fields=True):
     """The services that are enabled along with this protocol, because it runs on them."""
     has_own_roles: bool = False
     """Whether its server has users of its own, so that named credentials do not apply."""
+    grant_advice: str = ""
+    """What to tell a user who asks for a grant on such a protocol."""
+    browsed: tuple[str, ...] = ()
+    """The services of the records in its `dump.py` that the dashboard may read."""
     identifies_closed_clients: bool = False
     """Whether its clients may send and close at once, so that its listeners need `closed_clients.delay_closes`."""
     has_stale_reads: bool = False
@@ -122,7 +129,7 @@ class ProtocolSpec(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def _read_specs() -> list[ProtocolSpec]:
-    """Return all declarations. That of Tenfold's own protocol is beside the node's RPC services."""
+    """Return all declarations. Tenfold's own protocol comes last, and gets its operations from the services."""
     specs = []
     for path in [
         *extensions.having(Part.PROTOCOL, "protocol.json").values(),
@@ -131,6 +138,9 @@ def _read_specs() -> list[ProtocolSpec]:
         spec = msgspec.json.decode(path.read_bytes(), type=ProtocolSpec)
         spec.folder = path.parent.name
         specs.append(spec)
+    services = sorted(SERVICE_SPECS.values(), key=lambda service: service.rank)
+    for group in ("writes", "reads", "other_writes", "other_reads"):
+        setattr(specs[-1].requests, group, tuple(name for service in services for name in getattr(service, group)))
     return specs
 
 

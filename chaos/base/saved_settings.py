@@ -22,14 +22,13 @@ from tenfold.client.cli.lookup import open_cluster
 from tenfold.client.cli.output import note
 from tenfold.client.client import Client
 from tenfold.client.clusters import create_client
-from tenfold.cluster.access.keys import RUNTIME_PREFIXES, SEARCH_ATTACHMENTS, SYSTEM_PREFIXES
+from tenfold.cluster.access.keys import SYSTEM_KEYS, SYSTEM_PREFIXES
 from tenfold.cluster.errors import InvalidArgument, TenfoldError
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.janitor import run_after_death
 from tenfold.cluster.local.local_cluster import LocalCluster
 
-UNSAVED_PREFIXES = (*RUNTIME_PREFIXES, SEARCH_ATTACHMENTS)
-"""An attachment belongs to its search index, and stays with the rest of the workloads' data."""
+UNSAVED_PREFIXES = tuple(prefix for prefix, keys in SYSTEM_KEYS.items() if keys.holds in ("runtime", "data"))
 DEADLINE_S = 30.0
 """The limit for each request. It allows for the elections that follow the last fault."""
 

@@ -44,6 +44,7 @@ from tenfold.client.txn.requests import (
 from tenfold.client.txn.resolver import DelayedResolver
 from tenfold.cluster.errors import Code, PermissionDenied, TenfoldError, invalid
 from tenfold.cluster.renamed import resolve_argument
+from tenfold.cluster.service_specs import ROUTING_KEY_SUFFIX_BYTES_MAX
 from tenfold.proto.gen.queue_pb2 import QueueOp
 from tenfold.proto.gen.txn_pb2 import Intent, Txn, TxnAnswer, TxnOp, TxnQuery, TxnResult
 
@@ -120,7 +121,7 @@ class Coordinator:
 
     def shard_of(self, key: bytes) -> int:
         """Return the shard that stores `key`. Raises InvalidArgument if the key is too long."""
-        if len(key) > self._context.limits.routing_key_bytes_max("items"):  # the highest limit of any service
+        if len(key) > self._context.limits.key_bytes_max + ROUTING_KEY_SUFFIX_BYTES_MAX:
             # The message gives the limit for the caller's key, without the bytes that a service's encoding adds.
             raise invalid("key", f"{len(key)} bytes, at most {self._context.limits.key_bytes_max}")
         return self._context.router.shard_of(key)

@@ -29,6 +29,7 @@ from tenfold.cluster.errors import invalid
 from tenfold.cluster.extensions import client_attribute
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.schema import type_of
+from tenfold.cluster.service_specs import routing_key_bytes_max
 from tenfold.proto.gen.txn_pb2 import TxnOp
 
 Op = TypeVar("Op", bound=Message)
@@ -89,7 +90,7 @@ class StoreClient(Generic[Op, Result, Query, Answer]):
         Only a call with an explicit `shard` may have an empty key, and it skips this check.
         """
         for op in ops:
-            if not 1 <= len(op.key) <= DEFAULT.routing_key_bytes_max(op.layer):
+            if not 1 <= len(op.key) <= routing_key_bytes_max(DEFAULT, op.layer):
                 # The message gives the limit for the caller's key, without the bytes that a store's encoding adds.
                 raise invalid(self._key_parameter, f"{len(op.key)} bytes, must be 1 to {DEFAULT.key_bytes_max}")
 

@@ -9,16 +9,17 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 from tenfold.cluster.errors import invalid
-from tenfold.cluster.protocols import CATALOGUES
+from tenfold.cluster.protocols import CATALOGUES, PROTOCOLS
+from tenfold.cluster.service_specs import SERVICE_SPECS, STORE_NAMES
 
 ALL_SERVICES = "all"
 SERVICE_OF_PROTOCOL: Mapping[str, str] = MappingProxyType(
     {name: catalogue.service for name, catalogue in CATALOGUES.items() if catalogue.service}
 )
 """A protocol and the native client reach the same data, so they share their grants."""
-SERVICES = tuple(dict.fromkeys(("kv", "lock", *SERVICE_OF_PROTOCOL.values())))
-CASELESS_SERVICES = ("graph",)
-"""These services convert every name to lower case, so their prefixes ignore letter case too."""
+_NATIVE_STORES = [name for name in sorted(STORE_NAMES) if not SERVICE_SPECS[name].is_internal]
+SERVICES = tuple(dict.fromkeys(("kv", "lock", *SERVICE_OF_PROTOCOL.values(), *_NATIVE_STORES)))
+CASELESS_SERVICES = tuple(name for name, spec in SERVICE_SPECS.items() if spec.is_caseless)
 PREFIX_BYTES_MAX = 1024
 QUOTED_CHARS_MAX = 100
 CREDENTIAL_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
@@ -89,8 +90,9 @@ def parse_grant(text: str) -> Grant:
     service = SERVICE_OF_PROTOCOL.get(service_name.lower(), service_name.lower())
     if right_name.upper() not in Right.__members__:
         raise invalid("grants", f"{_quote(text)} must be RIGHT:SERVICE[:PREFIX], with the right read, write or admin")
-    if service in ("sql", "postgres"):
-        raise invalid("grants", "Postgres has its own roles; use CREATE ROLE and GRANT")
+    for name, protocol in PROTOCOLS.items():
+        if protocol.grant_advice and service in (name, *protocol.serves):
+            raise invalid("grants", protocol.grant_advice)
     if service not in (*SERVICES, ALL_SERVICES):
         choices = ", ".join(dict.fromkeys((*SERVICES, *SERVICE_OF_PROTOCOL, ALL_SERVICES)))
         raise invalid("grants", f"{_quote(service_name)} is not a service; choose from {choices}")

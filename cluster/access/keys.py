@@ -3,28 +3,45 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
+from typing import Literal
 
+import msgspec
+
+from tenfold.cluster import extensions
 from tenfold.cluster.access.credential import Credential
 from tenfold.cluster.access.grants import Right
 from tenfold.cluster.errors import PermissionDenied
 
-EDGE = b"{edge}/"
-"""The configuration of the edge, Tenfold's HTTP gateway."""
-EDGE_PURGES = b"{edge}/purge/"
-"""Orders to remove responses from the edge's HTTP cache."""
-EDGE_NODES = b"{edge}/node/"
-"""The address of each node's edge."""
-EDGE_PORTS = b"{edge}/port/"
-"""The ports on which the edge forwards plain TCP."""
-CACHE_SETTINGS = b"{cache}/"
-SEARCH_ATTACHMENTS = b"{search}/"
-"""By index name, the state of syncing a search index with its source: a table, a topic or a key prefix."""
-RUNTIME_PREFIXES = (EDGE_NODES, EDGE_PURGES, b"edge-limit/", b"{postgres}/", b"{search-cursors}/")
-"""The prefixes of the keys that services write for their own operation. They are neither data nor a user's settings."""
-SERVER_SETTINGS_PREFIXES = (CACHE_SETTINGS, b"{kafka}/")
-"""The prefixes of the settings that a cluster can have and still count as empty."""
-SYSTEM_PREFIXES = (EDGE, SEARCH_ATTACHMENTS, b"{search-templates}/", *SERVER_SETTINGS_PREFIXES, *RUNTIME_PREFIXES)
-"""The prefixes of the keys in which other services keep their settings."""
+
+class SystemKeys(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The keys below a prefix, in which another service keeps its state. A longer prefix overrides a shorter one."""
+
+    holds: Literal["runtime", "server-settings", "settings", "data"]
+    """`runtime` is what the service writes for its own operation. A cluster with only that and `server-settings`
+    counts as empty. An experiment puts both kinds of settings back, but not `data`, which belongs to other data."""
+    read: str = ""
+    write: str = ""
+    """The grants that the keys need, as RIGHT:SERVICE. By default they need an administrator of the cluster."""
+    read_scope: Literal["service", "any", "name"] = "service"
+    """What `read` must cover: the whole service, any of its names, or the name that follows the prefix."""
+    outlasts_reset: bool = False
+    """Whether the keys describe the cluster itself, so that a reset keeps them."""
+    noun: str = ""
+    """What to call the keys when they show that a cluster is not empty."""
+
+
+SYSTEM_KEYS: Mapping[bytes, SystemKeys] = {
+    b"{cache}/": SystemKeys("server-settings", read="read:cache", read_scope="any"),
+    **{
+        prefix.encode(): msgspec.convert(fields, SystemKeys)
+        for manifest in extensions.manifests().values()
+        for prefix, fields in manifest.key_prefixes.items()
+    },
+}
+SYSTEM_PREFIXES = tuple(sorted(SYSTEM_KEYS, reverse=True))
+"""In this order, a prefix comes before those with which it starts."""
+KEPT_KEY_PREFIXES = tuple(prefix for prefix in SYSTEM_PREFIXES if SYSTEM_KEYS[prefix].outlasts_reset)
 STREAM_SNAPSHOT = re.compile(rb"\{([^{}]+)\}/tenfold-states/")
 """The keys that store state rebuilt from a topic's events (event sourcing). Group 1 is the topic's name."""
 
@@ -38,30 +55,29 @@ def require_key(credential: Credential, right: Right, key: bytes) -> None:
         credential.require(right, "stream", snapshot[1])
     elif not key.startswith(SYSTEM_PREFIXES):
         credential.require(right, "kv", key)
-    elif right is Right.READ:
-        _require_system_read(credential, key)
-    elif key.startswith(EDGE_PURGES):
-        credential.require(Right.WRITE, "edge")
-    elif key.startswith(EDGE) and not key.startswith((EDGE_NODES, EDGE_PORTS)):
-        credential.require(Right.ADMIN, "edge")
-    else:  # These settings connect one service to another, so they would give access to the other's data.
-        credential.require_admin(f"writing the key {key.decode(errors='replace')}")
-
-
-def _require_system_read(credential: Credential, key: bytes) -> None:
-    """Raise PermissionDenied unless a credential may read `key`, in which another service keeps its settings."""
-    if key.startswith((EDGE_NODES, EDGE_PURGES)):
-        credential.require(Right.READ, "edge")
-    elif key.startswith(EDGE):  # The configuration contains secrets and private keys.
-        credential.require(Right.ADMIN, "edge")
-    elif key.startswith(CACHE_SETTINGS):
-        credential.require_some(Right.READ, "cache")
-    elif key == SEARCH_ATTACHMENTS:  # The start of a scan, whose answer is filtered.
-        credential.require_some(Right.READ, "search")
-    elif key.startswith(SEARCH_ATTACHMENTS):
-        credential.require(Right.READ, "search", key.removeprefix(SEARCH_ATTACHMENTS))
     else:
-        credential.require_admin(f"reading the key {key.decode(errors='replace')}")
+        _require_system_key(credential, right is Right.READ, key)
+
+
+def system_prefix_of(key: bytes) -> bytes:
+    """Return the longest of SYSTEM_PREFIXES with which a key starts, or b"" if there is none."""
+    return next((prefix for prefix in SYSTEM_PREFIXES if key.startswith(prefix)), b"")
+
+
+def _require_system_key(credential: Credential, is_read: bool, key: bytes) -> None:
+    prefix = system_prefix_of(key)
+    keys = SYSTEM_KEYS[prefix]
+    right_name, _, service = (keys.read if is_read else keys.write).partition(":")
+    if not service:  # Some settings connect one service to another, so they would give access to the other's data.
+        credential.require_admin(f"{'reading' if is_read else 'writing'} the key {key.decode(errors='replace')}")
+        return
+    right = Right[right_name.upper()]
+    if not is_read or keys.read_scope == "service":
+        credential.require(right, service)
+    elif keys.read_scope == "any" or key == prefix:  # The prefix itself starts a scan, whose answer is filtered.
+        credential.require_some(right, service)
+    else:
+        credential.require(right, service, key.removeprefix(prefix))
 
 
 def can_read_key(credential: Credential, key: bytes) -> bool:

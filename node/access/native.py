@@ -132,7 +132,7 @@ class NativeGuard:
         if txn.step not in CLIENT_STEPS or not has_valid_id:
             credential.require_admin("this step of a transaction")
         for op in txn.ops:
-            await store_rights.check_op(credential, op, self.names["items"])
+            await store_rights.check_op(credential, op, self.names)
         if txn.token:
             txn.token = scope_token(txn.token, credential.session_key)
 
@@ -159,7 +159,7 @@ class NativeGuard:
             case "txn":
                 txn_query = TxnQuery.FromString(body)
                 if txn_query.kind == TxnQuery.LAYER:
-                    await store_rights.check_query(credential, txn_query.op, self.names["items"])
+                    await store_rights.check_query(credential, txn_query.op, self.names)
                 elif txn_query.kind == TxnQuery.STATE:
                     is_idempotency_token = len(txn_query.op.key) != TRANSACTION_ID_BYTES
                     if is_idempotency_token:

@@ -20,10 +20,12 @@ from google.protobuf.message import DecodeError
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX
+from tenfold.cluster.service_specs import NamedOperation
 from tenfold.node.access.resource_names import ResourceNames
 from tenfold.node.engines.cache.native.gateway import SERVICE as CACHE_SERVICE
 from tenfold.node.engines.cache.native.gateway import CacheTicket
 from tenfold.node.engines.features import FEATURE_EARLY_EXPIRY
+from tenfold.node.engines.queue.operation_names import QUEUE_NAMES
 from tenfold.node.faults.hook import INJECTED, REJECTIONS, RequestHook
 from tenfold.node.faults.ticket import Dropped, Origin
 from tenfold.node.faults.ticket import Ticket as PipelineTicket
@@ -33,7 +35,7 @@ from tenfold.node.replication.tickets import Proposal, Read, Ticket
 from tenfold.node.services import native_trace
 from tenfold.node.services.base import ShardService
 from tenfold.node.services.native_holdings import note_holdings
-from tenfold.node.services.operation_names import QUEUE_NAMES, NamedOperation, first_operation, operations_in
+from tenfold.node.services.operation_names import default_name, first_operation, operations_in
 from tenfold.node.services.past_state import PastState
 from tenfold.proto.gen.node_pb2 import COMMAND, QUERY, STALE, CallReply, CallRequest, SubReply, SubRequest
 from tenfold.proto.gen.queue_pb2 import QueueOp
@@ -66,11 +68,11 @@ class NativeHook:
         past: PastState,
         shards: LocalShards,
         services: Mapping[str, ShardService],
-        tables: ResourceNames,
+        names: Mapping[str, ResourceNames],
         all_support: Callable[[str], bool],
     ) -> None:
         self._all_support = all_support
-        self._tables = tables
+        self._names = names
         self.hook = hook
         self.past = past
         self._shards = shards
@@ -93,8 +95,11 @@ class NativeHook:
             try:
                 if type(ticket) is Proposal:
                     operation, count = first_operation(ticket.command)
+                    if not operation:
+                        operation = default_name(ticket.request.capability, is_query=False)
                 elif type(ticket) is Read:
                     operation, count = first_operation(ticket.query)
+                    operation = operation or default_name(ticket.service, is_query=True)
                 elif type(ticket) is CacheTicket:  # Its commands count as those of the Redis protocol.
                     continue
                 else:  # It was refused before it was parsed.
@@ -179,9 +184,11 @@ class NativeHook:
         A duplicate fault rewrites the body of the sub-request.
         """
         operations: list[NamedOperation] = []
+        if plan.parsed is not None and (name := default_name(plan.sub.capability, is_query=plan.sub.mode == QUERY)):
+            operations = [(name, (), plan.parsed)]
         with suppress(DecodeError, TenfoldError):
-            operations = list(operations_in(plan.parsed))
-            operations = await native_trace.with_table_names(operations, self._tables)
+            operations += list(operations_in(plan.parsed))
+            operations = await native_trace.with_resource_names(operations, self._names)
         if not operations:
             return
         first, *others = [

@@ -1,41 +1,43 @@
 """Describes the sub-requests of Tenfold's own client, and their replies, for the trace.
 
 Only listed fields are shown, and never the values of the keys in which other services keep their settings and secrets.
+
+By default an operation appears with its name and its resources. An engine's module `trace.py` replaces that with three
+functions: `resource_id(name, message)`, `describe(name, resources, message)` and `summarize_answer(name, body)`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from types import ModuleType
 from typing import NamedTuple
 
-import msgspec
 from google.protobuf.message import Message
 
+from tenfold.cluster import extensions
 from tenfold.cluster.access.keys import SYSTEM_PREFIXES
 from tenfold.cluster.errors import Code
+from tenfold.cluster.extensions import Part
 from tenfold.cluster.faults.kinds import Kind
-from tenfold.cluster.formats.dynamodb_values import decode_value
+from tenfold.cluster.service_specs import NamedOperation
 from tenfold.node.access.resource_names import ResourceNames
 from tenfold.node.faults.details import SHAPE_ELEMENTS_MAX, Details, Outcome, counted, render, render_fields
-from tenfold.node.services.operation_names import TABLE_DESCRIPTIONS, NamedOperation
-from tenfold.proto.gen.items_pb2 import ItemAnswer, ItemOp, ItemQuery
 from tenfold.proto.gen.kv_pb2 import KvAnswer, KvResult
 from tenfold.proto.gen.lock_pb2 import LockResult
 from tenfold.proto.gen.node_pb2 import QUERY, STALE, SubReply, SubRequest
 from tenfold.proto.gen.queue_pb2 import QueueOp, QueueOpResult
 from tenfold.proto.gen.stream_group_pb2 import GroupOp
 from tenfold.proto.gen.stream_pb2 import StreamAnswer, StreamQuery
-from tenfold.proto.gen.txn_pb2 import TxnAnswer, TxnOp, TxnResults
+from tenfold.proto.gen.txn_pb2 import TxnOp, TxnResults
 
 SHOWN_FIELDS = frozenset(
     ("value", "delta", "expected_version", "ttl_ms", "body", "bodies", "group", "partition", "offset")
 )
 SHOWN_RESULTS = frozenset(("number", "version", "succeeded", "granted", "waiting", "released", "token"))
 SESSION_OPERATIONS = ("lock.renew", "lock.manage")
-DECODED_BYTES_MAX = 4096
 
 
-class _Part(NamedTuple):
+class Description(NamedTuple):
     """The description of one operation. `keys` is empty if it may touch any item of its resources."""
 
     summary: str
@@ -47,13 +49,20 @@ def as_text(resource: str | bytes) -> str:
     return resource if isinstance(resource, str) else resource.decode(errors="replace")
 
 
-async def with_table_names(operations: Iterable[NamedOperation], tables: ResourceNames) -> list[NamedOperation]:
-    """Give the operations on items their table as a resource. Raises TenfoldError if the names cannot be read."""
+def _trace_module(operation: str) -> ModuleType | None:
+    return extensions.load(Part.ENGINE, operation.partition(".")[0], "trace")
+
+
+async def with_resource_names(
+    operations: Iterable[NamedOperation], names: Mapping[str, ResourceNames]
+) -> list[NamedOperation]:
+    """Give the operations that have only an id their resource's name. Raises TenfoldError if it cannot be read."""
     named: list[NamedOperation] = []
     for name, resources, message in operations:
-        table_id = _item_message(name, message).table.partition("/")[0] if name.startswith("items.") else ""
-        has_table = table_id not in ("", TABLE_DESCRIPTIONS)
-        named.append((name, await tables.names_of(table_id) if has_table else resources, message))
+        module = _trace_module(name)
+        resource_id = module.resource_id(name, message) if module else ""
+        service = name.partition(".")[0]
+        named.append((name, await names[service].names_of(resource_id) if resource_id else resources, message))
     return named
 
 
@@ -85,10 +94,11 @@ def _maintains_session(name: str, message: object) -> bool:
     return name in SESSION_OPERATIONS or (isinstance(message, GroupOp) and message.kind == GroupOp.BEAT)
 
 
-def _describe(name: str, resources: Sequence[str | bytes], message: object) -> _Part:
+def _describe(name: str, resources: Sequence[str | bytes], message: object) -> Description:
     names = list(map(as_text, resources))
-    if name.startswith("items.") and isinstance(message, TxnOp):
-        return _describe_item(name, "".join(names[:1]), message)
+    if module := _trace_module(name):
+        description: Description = module.describe(name, names, message)
+        return description
     if name.startswith("blob."):
         names = names[1:] or names  # BUCKET/KEY makes BUCKET redundant.
     fields: dict[str, object] = {}
@@ -100,33 +110,7 @@ def _describe(name: str, resources: Sequence[str | bytes], message: object) -> _
     is_exact = name.startswith(("kv.", "lock.", "blob.", "cache.")) and not name.endswith(
         (".scan", ".list", ".manage", ".inspect", ".invalidate")
     )
-    return _Part(render(name, *names, values), name, names if is_exact else ())
-
-
-def _describe_item(name: str, table: str, op: TxnOp) -> _Part:
-    """Describe an operation on items. Its key is its partition, which is readable if it is a string."""
-    item_op = _item_message(name, op)
-    partitions = [op.key] if op.key else op.keys
-    keys = [f"{table}/{render(key[:-2]) if key.endswith(bytes(2)) else key.hex()}" for key in partitions]
-    if isinstance(item_op, ItemQuery) or not table:
-        is_exact = bool(table) and "/" not in item_op.table  # Otherwise it reads an index.
-        return _Part(render(name, *(keys if is_exact else [table])), name, keys if is_exact else ())
-    clauses = render(item_op.update, f"if {item_op.condition}" if item_op.condition else "")
-    documents = map(_render_document, [item_op.document, *item_op.documents[:1]])
-    return _Part(render(name, *keys, *documents, clauses, _render_document(item_op.given)), render(name, clauses), keys)
-
-
-def _item_message(name: str, op: object) -> ItemOp | ItemQuery:
-    assert isinstance(op, TxnOp)
-    query = ItemQuery.FromString(op.body) if name in ("items.read", "items.inspect") else ItemQuery()
-    return query if query.table else ItemOp.FromString(op.body)  # A transaction's check is a read, but no query.
-
-
-def _render_document(encoded: bytes) -> str:
-    document = msgspec.json.decode(encoded) if 0 < len(encoded) <= DECODED_BYTES_MAX else {}
-    return render_fields(
-        {name: decode_value(value) if isinstance(value, dict) else value for name, value in document.items()}
-    )
+    return Description(render(name, *names, values), name, names if is_exact else ())
 
 
 def _fields_of(message: Message, shown: frozenset[str]) -> dict[str, object]:
@@ -174,9 +158,9 @@ def _summarize_answer(operation: str, body: bytes) -> Outcome:
             if entry.key and not entry.key.startswith(SYSTEM_PREFIXES)
         ]
         return Outcome(render(counted(len(entries), "key"), *values))
-    if operation == "items.read":
-        items = ItemAnswer.FromString(TxnAnswer.FromString(body).body).items
-        return Outcome(render(counted(len(items), "item"), *(_render_document(item.document) for item in items[:1])))
+    if module := _trace_module(operation):
+        outcome: Outcome = module.summarize_answer(operation, body)
+        return outcome
     if operation == "stream.read":
         data = StreamAnswer.FromString(body).data
         return Outcome(counted(len(data), "byte"), is_empty=not data)

@@ -8,56 +8,29 @@ What a client does only to finish earlier work, such as resolving a transaction 
 is neither counted nor subject to faults.
 
 Each shard has a SQL database that is divided into *stores*, such as "queue" or "blob". Requests for them arrive as
-`TxnCommand` and `TxnQuery`, whose messages call a store a `layer`.
+`TxnCommand` and `TxnQuery`, whose messages call a store a `layer`. An engine's own `operation_names.py` names them with
+`name_op` and `name_query`, and its `service.json` lists the names. By default they are NAME.write and NAME.read, and
+their resources are their keys.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping
+from functools import cache
+from types import ModuleType
 
-from tenfold.proto.gen.blob_pb2 import BlobOp, BlobQuery
-from tenfold.proto.gen.items_pb2 import ItemOp, ItemQuery
+from tenfold.cluster import extensions
+from tenfold.cluster.extensions import Part
+from tenfold.cluster.service_specs import SERVICE_SPECS, NamedOperation
 from tenfold.proto.gen.kv_pb2 import KvCommand, KvOp, KvQuery
 from tenfold.proto.gen.lock_pb2 import LockCommand, LockQuery
-from tenfold.proto.gen.queue_pb2 import QueueOp, QueueQuery
-from tenfold.proto.gen.stream_group_pb2 import GroupOp
 from tenfold.proto.gen.stream_pb2 import StreamCommand, StreamOp, StreamQuery
 from tenfold.proto.gen.txn_pb2 import Txn, TxnCommand, TxnOp, TxnQuery
 
-NamedOperation = tuple[str, Sequence[str | bytes], object]
-"""An operation's name, resources and message. A plain tuple, because one is built for every request."""
-
 KV_NAMES = {kind: f"kv.{name.lower()}" for name, kind in KvOp.Kind.items()}
-QUEUE_NAMES = {
-    QueueOp.SEND: "queue.send",
-    QueueOp.SEND_ALL: "queue.send",
-    QueueOp.RECEIVE: "queue.receive",
-    QueueOp.DELETE: "queue.ack",
-    QueueOp.DELETE_ALL: "queue.ack",
-    QueueOp.CHANGE: "queue.change_visibility",
-}
-ITEM_NAMES = {
-    ItemOp.PUT: "items.put",
-    ItemOp.PUT_ALL: "items.put",
-    ItemOp.UPDATE: "items.update",
-    ItemOp.DELETE: "items.delete",
-    ItemOp.CHECK: "items.read",
-}
-BLOB_NAMES = {
-    BlobOp.PUT: "blob.put",
-    BlobOp.BEGIN_UPLOAD: "blob.put",
-    BlobOp.PUT_PART: "blob.put",
-    BlobOp.COMPLETE_UPLOAD: "blob.put",
-    BlobOp.COPY: "blob.copy",
-    BlobOp.DELETE: "blob.delete",
-}
-BLOB_QUERY_NAMES = {BlobQuery.GET: "blob.get", BlobQuery.LIST: "blob.list"}
 STREAM_NAMES = {StreamOp.APPEND: "stream.append", StreamOp.OFFSET: "stream.commit"}
-GROUP_NAMES = {GroupOp.APPEND: "stream.append", GroupOp.COMMIT: "stream.commit"}
 STEPS_WITH_USER_OPERATIONS = (Txn.RUN, Txn.PREPARE)
 """The transaction steps that carry a user's operations. The other steps only finish earlier work."""
-TABLE_DESCRIPTIONS = "#tables"
-"""The internal table that holds the descriptions of all tables of items. Requests name those tables only by an id."""
 
 
 def first_operation(request: object) -> tuple[str, int]:
@@ -98,9 +71,9 @@ def operations_in(request: object) -> Iterator[NamedOperation]:
             for txn in request.ops:
                 if txn.step in STEPS_WITH_USER_OPERATIONS:
                     for op in txn.ops:
-                        yield from _operations_of_store_op(op)
+                        yield from _kv_operations(KvCommand.FromString(op.body)) if op.layer == "kv" else _name_op(op)
         case TxnQuery() if request.kind == TxnQuery.LAYER and not request.wait_ms:
-            yield from _operations_of_store_query(request.op)
+            yield from _name_op(request.op, is_query=True)
         case LockCommand():
             yield from _lock_operations(request)
         case LockQuery():
@@ -142,50 +115,23 @@ def _lock_operations(command: LockCommand) -> Iterator[NamedOperation]:
             yield "lock.manage", [command.force_release.name], command
 
 
-def _operations_of_store_op(op: TxnOp) -> Iterator[NamedOperation]:
-    """Yield one operation of a transaction, after decoding it for its store.
-
-    Operations on items have no resources, because they name their table only by an id.
-    """
-    match op.layer:
-        case "queue":
-            queue_op = QueueOp.FromString(op.body)
-            yield QUEUE_NAMES.get(queue_op.kind, "queue.manage"), [queue_op.queue], queue_op
-        case "items":
-            item_op = ItemOp.FromString(op.body)
-            is_item = item_op.table != TABLE_DESCRIPTIONS and item_op.kind in ITEM_NAMES
-            name = ITEM_NAMES[item_op.kind] if is_item else "items.manage"
-            yield name, (), op
-        case "blob":
-            blob_op = BlobOp.FromString(op.body)
-            keys = [blob_op.key, *(target.key for target in blob_op.targets)]
-            yield BLOB_NAMES.get(blob_op.kind, "blob.manage"), _blob_resources(blob_op.bucket, keys), blob_op
-        case "stream":
-            group_op = GroupOp.FromString(op.body)
-            topics = [row.topic for row in group_op.rows]
-            # A rule can also match the routing key, such as the name of the partition to which a record is appended.
-            yield GROUP_NAMES.get(group_op.kind, "stream.manage"), [*topics, op.key], group_op
-        case "kv":
-            yield from _kv_operations(KvCommand.FromString(op.body))
+def _name_op(op: TxnOp, *, is_query: bool = False) -> Iterable[NamedOperation]:
+    """Return the operations of a request for a store."""
+    if module := _naming_modules().get(op.layer):
+        operations: Iterable[NamedOperation] = module.name_query(op) if is_query else module.name_op(op)
+        return operations
+    name = default_name(op.layer, is_query=is_query)
+    return [(name, [key for key in (op.key, *op.keys) if key], op)] if name else []
 
 
-def _operations_of_store_query(query: TxnOp) -> Iterator[NamedOperation]:
-    """Yield the operation of a query, after decoding it for its store."""
-    match query.layer:
-        case "queue":
-            yield "queue.inspect", [QueueQuery.FromString(query.body).queue], query
-        case "items":
-            table = ItemQuery.FromString(query.body).table
-            name = "items.inspect" if table == TABLE_DESCRIPTIONS else "items.read"
-            yield name, (), query
-        case "blob":
-            blob_query = BlobQuery.FromString(query.body)
-            name = BLOB_QUERY_NAMES.get(blob_query.kind, "blob.inspect")
-            yield name, _blob_resources(blob_query.bucket, [blob_query.key]), blob_query
-        case "stream":
-            yield "stream.inspect", [query.key], query
+@cache
+def _naming_modules() -> Mapping[str, ModuleType]:
+    return extensions.load_each(Part.ENGINE, "operation_names")
 
 
-def _blob_resources(bucket: str, keys: Sequence[str]) -> list[str]:
-    """Return the names that a fault rule can match: the bucket, and BUCKET/KEY for each key that is not empty."""
-    return [bucket, *(f"{bucket}/{key}" for key in keys if key)]
+def default_name(service: str, *, is_query: bool) -> str:
+    """Return the name of any request for a service that does not name its operations, and "" for other services."""
+    spec = SERVICE_SPECS.get(service)
+    if spec is None or not spec.has_default_names:
+        return ""
+    return spec.reads[0] if is_query else spec.writes[0]

@@ -13,6 +13,7 @@ from collections.abc import Iterator, Mapping
 
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.ports import Clock, ReadView
+from tenfold.cluster.protocols import CATALOGUES
 from tenfold.node.engines.database.machine import SqlMachine
 from tenfold.node.engines.kv.machine import KvMachine
 from tenfold.node.faults.node_faults import NodeFaults
@@ -25,7 +26,7 @@ from tenfold.node.storage.undo_log import OldValues, UndoLog
 from tenfold.node.storage.view import merge_overlay
 from tenfold.proto.gen.txn_pb2 import TxnAnswer
 
-SERVICE_BY_PROTOCOL = {"native": "kv", "dynamodb": "txn", "cassandra": "txn", "sqs": "txn", "mongodb": "txn"}
+SERVICE_BY_PROTOCOL = {name: catalogue.stale_view for name, catalogue in CATALOGUES.items() if catalogue.stale_view}
 """The service whose state a protocol's stale reads see."""
 
 

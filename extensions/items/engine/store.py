@@ -137,6 +137,10 @@ class Store(BaseStore[ItemOp, ItemQuery]):
             return partition, partition + b"\1"
         return partition + b"\0" + request.low, partition + b"\0" + request.high
 
+    def destination(self, op: TxnOp) -> tuple[str, str]:
+        """Return no name, because an entry has only the internal ID of its index."""
+        return "a global index", ""
+
     # -- operations on items -------------------------------------------------------------------------------------------
 
     def put(self, op: ItemOp, call: CallContext) -> ItemResult | bytes:

@@ -43,9 +43,10 @@ from tenfold.extensions.search.engine.sources.base import BATCH_SIZE, Change, So
 from tenfold.extensions.search.engine.sources.keys import KeySource
 from tenfold.extensions.search.engine.sources.tables import TableSource
 from tenfold.extensions.search.engine.sources.topics import TopicSource
-from tenfold.node.engines.features import FEATURE_SOURCE_GENERATIONS
 from tenfold.node.engines.host import EngineHost
 
+FEATURE_SOURCE_GENERATIONS = "generations of attached indexes"
+"""Feature flag: when the node syncs an attached index, it keeps and applies the generation of the source."""
 POLL_S = 0.5  # the pause after a poll that found no changes
 RETRY_S = 2.0  # the pause after an error
 WRITE_DEADLINE_S = 60.0

@@ -20,13 +20,14 @@ from tenfold.extensions.search.engine.leases import Leases
 from tenfold.extensions.search.engine.refresh_delay import RefreshDelay
 from tenfold.extensions.search.engine.search_service import SearchService
 from tenfold.node.engines.database.machine import SqlMachine
-from tenfold.node.engines.features import FEATURE_READ_LEASES
 from tenfold.node.faults.hook import RequestHook
 from tenfold.node.placement.local_shards import LocalShards
 from tenfold.node.replication.replica import Replica
 from tenfold.node.storage.threads import Threads
 from tenfold.proto.gen.search_pb2 import SearchQuery
 
+FEATURE_READ_LEASES = "leases of readers"
+"""Feature flag: as a new leader, the node waits out the read leases that the previous leader may have granted."""
 THREADS = 4
 """The size of the thread pool that all of a node's indexers and searches share."""
 

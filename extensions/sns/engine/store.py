@@ -55,6 +55,10 @@ class Store(BaseStore[FanoutOp, FanoutQuery]):
         self._sql("INSERT OR REPLACE INTO fanout_topic VALUES(?,?,?)", (call.key, call.database.commit, op.description))
         return FanoutResult()
 
+    def destination(self, op: TxnOp) -> tuple[str, str]:
+        """Return the topic."""
+        return "SNS topic", op.key.decode(errors="replace")
+
     def drop(self, op: FanoutOp, call: CallContext) -> FanoutResult:
         """Delete a topic, and leave its deduplication keys to expire.
 

@@ -133,6 +133,11 @@ class BaseStore(Generic[Op, Query]):
         """Return the name of the lock on `key`. It starts with the service's name, so stores never collide."""
         return cls.service_name.encode() + b"\0" + key
 
+    @classmethod
+    def touches_only_keys(cls) -> bool:
+        """Return whether a request concerns nothing but its key, so that a grant on that key is enough."""
+        return cls.locks is BaseStore.locks and cls.span is BaseStore.span
+
     def locks(self, op: TxnOp) -> Iterable[tuple[bytes, bool]]:
         """Return the operation's locks as pairs of name and `is_shared`: by default an exclusive lock on its key."""
         return ((self.lock(op.key), False),)
@@ -146,6 +151,10 @@ class BaseStore(Generic[Op, Query]):
         if query.key:
             return first, first
         return first, first[:-1] + b"\1"  # "NAME\1" sorts after every "NAME\0KEY".
+
+    def destination(self, op: TxnOp) -> tuple[str, str]:
+        """Return the kind and the name of what an outbox entry is for: by default the service and the key."""
+        return self.service_name, op.key.decode(errors="replace")
 
     def run(self, op: TxnOp, now_ms: int, database: Database) -> bytes:
         """Run one operation and return its serialised result.

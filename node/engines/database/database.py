@@ -24,14 +24,17 @@ from tenfold.cluster import extensions
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.extensions import Part
 from tenfold.cluster.ports import ReadView
+from tenfold.cluster.service_specs import SERVICE_SPECS, STORE_NAMES
 from tenfold.node.engines.database import discards
 from tenfold.node.engines.database.batched_migrations import CREATE_POSITIONS, BatchedMigration
 from tenfold.node.engines.database.migrations import (
     CREATE_VERSION_TABLE,
+    claim_names,
     list_applied,
     list_tables,
+    list_user_tables,
     migrate,
-    tables_created_by,
+    names_created_by,
 )
 from tenfold.node.engines.database.outbox import OutboxReader
 from tenfold.node.engines.database.wipe import SELECT_TABLES, delete_rows
@@ -45,9 +48,6 @@ Execute = Callable[..., Any]
 REASON_CHARS_MAX = 300
 """The length limit of the reason why a store is unusable."""
 OWN_KEPT_TABLES = ("layer", "inbox")
-
-STORE_NAMES = frozenset(extensions.having(Part.ENGINE, "store.py"))
-"""The engines that have a `store.py`. They are imported only when a database is opened, to keep start-up fast."""
 
 
 class StoreProtocol(Protocol):
@@ -74,6 +74,9 @@ class StoreProtocol(Protocol):
 
     def locks(self, op: TxnOp) -> Iterable[tuple[bytes, bool]]:
         """Return the name of each lock that the operation needs, and whether it is shared (only read)."""
+
+    def destination(self, op: TxnOp) -> tuple[str, str]:
+        """Return the kind and the name of what an outbox entry is for, as `tenfold status` reports them."""
 
     def run(self, op: TxnOp, now_ms: int, database: Database) -> bytes:
         """Run an operation and return its serialised result. A TenfoldError rejects the whole transaction."""
@@ -130,6 +133,9 @@ class Database:
         self.outbox_reader = OutboxReader(self.sql)
         self.stores: dict[str, StoreProtocol] = {}
         self._unusable_reasons: dict[str, str] = {}
+        self._claims: dict[str, str] = {}
+        """The store that each table, index and trigger belongs to."""
+        self._migration_names: set[str] = set()
         self._may_need_migration = True
         self._now_ms = 0  # the time of the running operation
         self.sql(CREATE_VERSION_TABLE)
@@ -137,14 +143,30 @@ class Database:
         self._open_stores(connection)
 
     def _open_stores(self, connection: apsw.Connection) -> None:
-        """Import, migrate and create every store. One that fails is marked unusable and does not affect the others."""
+        """Import, migrate and create every store. One that fails is marked unusable and does not affect the others.
+
+        All stores share one namespace. A name stays with a store that has been released, or else with the one that has
+        tables in this database already.
+        """
         tables = list_tables(connection)
-        for name in sorted(STORE_NAMES):
+        applied = list_applied(self.sql)
+        own_scripts = (self.schema, CREATE_VERSION_TABLE, CREATE_POSITIONS, discards.CREATE_TABLE)
+        self._claims = dict.fromkeys(names_created_by(*own_scripts), "txn")
+
+        def precedence(name: str) -> tuple[bool, bool, str]:
+            is_new = not SERVICE_SPECS[name].has_released_tables
+            return is_new, is_new and name not in applied, name
+
+        for name in sorted(STORE_NAMES, key=precedence):
             try:
                 store_class = importlib.import_module(f"{extensions.package(Part.ENGINE, name)}.store").Store
                 if store_class.service_name != name:
                     raise ValueError(f"its `service_name` is {store_class.service_name!r}, but must be {name!r}")
-                migrate(connection, name, (store_class.schema, *store_class.changes), tables)
+                scripts = (store_class.schema, *store_class.changes)
+                later_scripts = (migration.script for migration in store_class.batched_migrations)
+                self._migration_names.update(migration.name for migration in store_class.batched_migrations)
+                claim_names(self._claims, name, (*scripts, *later_scripts))
+                migrate(connection, name, scripts, tables)
                 self.stores[name] = store_class(connection)
             except Exception as error:
                 self._unusable_reasons[name] = f"{type(error).__name__}: {error}"[:REASON_CHARS_MAX]
@@ -266,7 +288,7 @@ class Database:
             if store.data_queries is not None:
                 queries += store.data_queries.items()
                 continue
-            tables = tables_created_by(store.schema, *store.changes).keys() - store.kept_tables - {"sqlite_sequence"}
+            tables = list_user_tables((store.schema, *store.changes), store.kept_tables)
             queries += [(f"data of the service {name}", f'SELECT 1 FROM "{table}"') for table in tables]
         kinds = {kind for kind, query in queries if self.sql(f"{query} LIMIT 1").fetchall()}
         if service := self.find_orphaned_rows():
@@ -275,23 +297,13 @@ class Database:
 
     def find_orphaned_rows(self) -> str:
         """Describe a table that has rows although its store is not installed, or return "" if there is none."""
-        migrations = {migration.name for store in self.stores.values() for migration in store.batched_migrations}
-        missing = sorted(list_applied(self._connection) - STORE_NAMES - migrations - {"txn"})
+        missing = sorted(list_applied(self.sql) - STORE_NAMES - self._migration_names - {"txn"})
         if not missing:
             return ""
-        known = set(tables_created_by(*self._own_scripts))
-        for store in self.stores.values():
-            scripts = (migration.script for migration in store.batched_migrations)
-            known.update(tables_created_by(store.schema, *store.changes, *scripts))
         for (table,) in self.sql(SELECT_TABLES).fetchall():
-            if table not in known and self.sql(f'SELECT 1 FROM "{table}" LIMIT 1').fetchall():
+            if table.lower() not in self._claims and self.sql(f'SELECT 1 FROM "{table}" LIMIT 1').fetchall():
                 return f"{' or '.join(missing)} (the table {table})"  # The database does not record a table's store.
         return ""
-
-    @property
-    def _own_scripts(self) -> tuple[str, ...]:
-        """The SQL that creates the tables which belong to no store."""
-        return self.schema, CREATE_VERSION_TABLE, CREATE_POSITIONS, discards.CREATE_TABLE
 
     def snapshot_tables(self) -> list[str]:
         """Return the tables that a snapshot holds, in the order in which they are restored.

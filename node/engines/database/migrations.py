@@ -7,13 +7,15 @@ its `schema`, followed by the migrations in its `changes`. The SQL table `layer`
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import cache
+from typing import Any
 
 import apsw
 
 CREATE_VERSION_TABLE = "CREATE TABLE IF NOT EXISTS layer(name TEXT PRIMARY KEY, number INTEGER) WITHOUT ROWID"
 SELECT_TABLES = "SELECT name, sql FROM sqlite_schema WHERE type='table'"
+SELECT_NAMES = "SELECT lower(name) FROM sqlite_schema WHERE name NOT GLOB 'sqlite_*'"
 SELECT_COLUMNS = "SELECT c.name, c.type, c.pk FROM sqlite_schema t, pragma_table_info(t.name) c"
 REMEDY = "restore `schema` and add a migration to `changes`, or delete the data with `tenfold down --purge`"
 
@@ -23,9 +25,9 @@ def list_tables(connection: apsw.Connection) -> dict[str, str]:
     return dict(connection.execute(SELECT_TABLES))
 
 
-def list_applied(connection: apsw.Connection) -> set[str]:
+def list_applied(sql: Callable[..., Any]) -> set[str]:
     """Return the names of the stores that have tables here, and of the batched migrations that have begun."""
-    return {name for (name,) in connection.execute("SELECT name FROM layer")}
+    return {name for (name,) in sql("SELECT name FROM layer")}
 
 
 def migrate(
@@ -60,6 +62,32 @@ def _check_tables(existing_tables: Mapping[str, str], applied_scripts: Sequence[
 def tables_created_by(*scripts: str) -> Mapping[str, str]:
     """Run the scripts in an empty database and return its CREATE statements, by table name."""
     return dict(apsw.Connection(":memory:").execute(";".join((*scripts, SELECT_TABLES))))
+
+
+def list_user_tables(scripts: Sequence[str], kept_tables: Sequence[str]) -> list[str]:
+    """Return those of a store's tables that a reset empties."""
+    return sorted(tables_created_by(*scripts).keys() - kept_tables - {"sqlite_sequence"})
+
+
+@cache
+def names_created_by(*scripts: str) -> Sequence[str]:
+    """Return the names of the scripts' tables, indexes, views and triggers, in lower case as SQLite compares them."""
+    return [name for (name,) in apsw.Connection(":memory:").execute(";".join((*scripts, SELECT_NAMES)))]
+
+
+def claim_names(claims: dict[str, str], store: str, scripts: Sequence[str]) -> None:
+    """Add the names that a store's scripts create to `claims`, the store of each name. Raises ValueError for a clash.
+
+    SQLite would not name the other store, and `CREATE TABLE IF NOT EXISTS` would silently share its table.
+    """
+    names = names_created_by(*scripts)
+    for name in names:
+        if name in claims:
+            raise ValueError(
+                f"the services {claims[name]!r} and {store!r} both have a table or index {name!r}; "
+                f"rename that of {store!r}, for example to {store}_{name}"
+            )
+    claims.update(dict.fromkeys(names, store))
 
 
 @cache

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from tenfold.cluster.access.keys import KEPT_KEY_PREFIXES
 from tenfold.node.engines.kv.machine import decode, rows_of, scan_records
-from tenfold.node.engines.reset.shards import KEPT_KEY_PREFIXES
 from tenfold.node.engines.reset.survey import ShardSurvey
 
 

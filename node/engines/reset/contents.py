@@ -31,11 +31,19 @@ def find_data_in_shard(replica: Replica) -> set[str]:
                 if database.unusable:
                     raise TenfoldError(Code.UNAVAILABLE, database.unusable)
                 kinds |= database.find_data()
-        elif any(view.scan(b"", b"")):
-            engine = extensions.owner(Part.ENGINE, type(machine).__module__)
-            contents = extensions.load(Part.ENGINE, engine, "contents")
-            kinds.add(contents.find_data(machine, view) if contents else f"data of the service {name}")
+        else:
+            kinds.add(find_data_in_machine(replica, name))
     return kinds - {""}
+
+
+def find_data_in_machine(replica: Replica, name: str) -> str:
+    """Return a kind of users' data that a deterministic state machine holds, or "" if it has none."""
+    machine = replica.applier.machines[name]
+    view = replica.state.view(name)
+    if not any(view.scan(b"", b"")):
+        return ""
+    contents = extensions.load(Part.ENGINE, extensions.owner(Part.ENGINE, type(machine).__module__), "contents")
+    return contents.find_data(machine, view) if contents else f"data of the service {name}"
 
 
 async def find_data_outside_shards(hooks: Mapping[str, ResetHook]) -> FindDataReply:

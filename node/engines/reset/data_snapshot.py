@@ -20,6 +20,7 @@ from tenfold.cluster.types import META_SHARD
 from tenfold.node.engines.database.saved_tables import read_rows
 from tenfold.node.engines.holdings import LEASE_MS_MAX
 from tenfold.node.engines.host import EngineHost
+from tenfold.node.engines.reset.contents import find_data_in_machine
 from tenfold.node.engines.reset.hook import Lifetime, NotRestorable, SavedState
 from tenfold.node.engines.reset.shards import DATABASE_SERVICE, commit_as_leader, database_machine
 from tenfold.node.engines.reset.survey import ShardSurvey
@@ -121,7 +122,8 @@ def _save_shard(replica: Replica, surveyors: Sequence[ModuleType], lifetime: Lif
     survey = ShardSurvey(replica, lifetime, wall_ms)
     for surveyor in surveyors:
         surveyor.survey(survey)
-    if unsaved := replica.applier.machines.keys() - survey.rows_by_machine.keys() - {DATABASE_SERVICE, META_SERVICE}:
+    unsupported = replica.applier.machines.keys() - survey.rows_by_machine.keys() - {DATABASE_SERVICE, META_SERVICE}
+    if unsaved := [name for name in unsupported if find_data_in_machine(replica, name)]:
         raise NotRestorable(f"these services have no snapshots: {', '.join(sorted(unsaved))}")
     saved = SavedShard([], [])
     size = 0

@@ -24,6 +24,7 @@ from typing import NamedTuple, cast
 
 from google.protobuf.message import Message
 
+from tenfold.cluster.access.keys import KEPT_KEY_PREFIXES
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node.engines.background import commit_locally
 from tenfold.node.engines.database.machine import SqlMachine
@@ -35,8 +36,6 @@ from tenfold.proto.gen.reset_pb2 import ShardWipe, ShardWipeResult, WipeShardsRe
 from tenfold.proto.gen.txn_pb2 import DatabaseWipe, InFlight, Txn, TxnCommand, TxnResults
 
 DATABASE_SERVICE = "txn"
-KEPT_KEY_PREFIXES = (b"{postgres}/", b"{edge}/node/")
-"""The keys that describe the cluster itself: the Postgres election, and the addresses of the nodes' HTTP gateways."""
 BATCH_BYTES = 2 << 20
 """How much one log entry may delete from each state machine."""
 BATCH_ROWS_MAX = 1000

@@ -24,7 +24,7 @@ class ShardSurvey:
         self.time_ms = replica.applier.time_ms
         """The shard time."""
         self.rows_by_machine: dict[str, Iterable[tuple[bytes, bytes]]] = {}
-        """The rows to restore. Every deterministic state machine needs an entry, even if that is empty."""
+        """The rows to restore. A deterministic state machine without an entry prevents a snapshot while it has data."""
         self._replica = replica
 
     def view(self, machine: str) -> View:

@@ -18,10 +18,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator
 
+from tenfold.cluster.access.keys import KEPT_KEY_PREFIXES
 from tenfold.cluster.errors import Code
 from tenfold.cluster.types import META_SHARD, EntryKind
 from tenfold.node.engines.host import HostNode
-from tenfold.node.engines.reset.shards import KEPT_KEY_PREFIXES
 from tenfold.node.replication.hook import ReplicaHook
 from tenfold.node.replication.replica import Replica
 from tenfold.node.replication.state_machine.wipe import RESET_SERVICE, stored_barrier

@@ -135,6 +135,10 @@ number INTEGER, news INTEGER,
             result.parts.extend(self._assign(subscription, op.member, members, call))
         return result
 
+    def destination(self, op: TxnOp) -> tuple[str, str]:
+        """Return the topic, whose partition the key names."""
+        return "topic", op.key.decode(errors="replace").rpartition("-")[0]
+
     def _renew_session(self, topic: str, op: GroupOp, call: CallContext) -> list[str]:
         """Renew the member's session for a topic, remove expired sessions, and return the live members."""
         session_timeout_ms = op.silent_ms

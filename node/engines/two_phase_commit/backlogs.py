@@ -20,7 +20,6 @@ from tenfold.node.engines.host import HostNode
 from tenfold.node.replication.replica import Replica
 from tenfold.proto.gen import meta_pb2
 from tenfold.proto.gen.node_pb2 import Backlog, DiscardedMessages, StatusReply
-from tenfold.proto.gen.queue_pb2 import QueueOp
 from tenfold.proto.gen.txn_pb2 import TxnOp
 
 if TYPE_CHECKING:
@@ -92,7 +91,7 @@ class Backlogs:
                         target_shard=target,
                         length=length,
                         age_s=age / 1000,
-                        destination=_describe_destination(op),
+                        destination=_describe_destination(database, op),
                     )
         for primary, length, since_ms in database.count_intents():
             if (age := age_ms(since_ms)) >= OVERDUE_MS:
@@ -115,18 +114,8 @@ class Backlogs:
         return BacklogCause.PENDING, "an attempt is still in progress"
 
 
-def _describe_destination(op: TxnOp) -> str:
+def _describe_destination(database: Participant, op: TxnOp) -> str:
     """Return what an outbox entry is for, such as "queue jobs"."""
-    key = op.key.decode(errors="replace")
-    match op.layer:
-        case "queue":
-            kind, name = "queue", QueueOp.FromString(op.body).queue
-        case "stream":
-            kind, name = "topic", key.rpartition("-")[0]  # The key is the name of a partition.
-        case "fanout":
-            kind, name = "SNS topic", key
-        case "items":
-            return "a global index"  # An entry names its index only by an internal ID.
-        case other:
-            kind, name = other, key
-    return f"{kind} {name[:SHOWN_NAME_CHARS_MAX]}"
+    store = database.stores.get(op.layer)
+    kind, name = store.destination(op) if store else (op.layer, op.key.decode(errors="replace"))
+    return f"{kind} {name[:SHOWN_NAME_CHARS_MAX]}".rstrip()

@@ -9,11 +9,14 @@ import pytest
 from elasticsearch import Elasticsearch
 from kio.index import load_request_schema
 
+from tenfold.cluster import extensions
 from tenfold.cluster.errors import InvalidArgument
+from tenfold.cluster.extensions import Part
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.faults.targets import TARGETS, behaviours_of
 from tenfold.cluster.protocols import CATALOGUES, SERVICE_NAMES
+from tenfold.cluster.service_specs import SERVICE_SPECS
 from tenfold.extensions.dynamodb.protocols.dynamodb.shapes import SHAPES as DYNAMODB_SHAPES
 from tenfold.extensions.elasticsearch.protocols.elasticsearch.endpoint import ElasticsearchEndpoint
 from tenfold.extensions.elasticsearch.protocols.elasticsearch.faults import operation_name
@@ -102,9 +105,11 @@ def test_graphs_have_every_kind_of_statement_and_the_commit():
 
 
 def test_the_native_protocol_has_the_operations_that_the_node_names():
-    source = Path(operation_names.__file__).read_text()
-    named = set(re.findall(r'"((?:kv|lock|queue|items|blob|stream)\.\w+)"', source))
+    files = [Path(operation_names.__file__), *extensions.having(Part.ENGINE, "operation_names.py").values()]
+    source = "".join(file.read_text() for file in files)
+    named = set(re.findall(rf'"((?:{"|".join(SERVICE_SPECS)})\.\w+)"', source))
     named |= {action.operation for action in typed_rights.ACTIONS.values()}
+    named |= {name for spec in SERVICE_SPECS.values() if spec.has_default_names for name in spec.writes + spec.reads}
     assert CATALOGUES["native"].operations.keys() == named | set(operation_names.KV_NAMES.values())
 
 

@@ -45,7 +45,6 @@ from tenfold.extensions.cassandra.protocols.cassandra.system_tables import (
 from tenfold.extensions.cassandra.protocols.cassandra.wire import Consistency, Request, ResultKind
 from tenfold.extensions.cassandra.protocols.cassandra.write_queue import WriteQueue
 from tenfold.extensions.cassandra.protocols.cassandra.writes import evaluate_timestamp
-from tenfold.node.engines.features import FEATURE_USER_TYPES, FEATURE_WIDE_COLUMNS
 from tenfold.node.engines.memory_pool import MemoryPool, Reservation
 from tenfold.node.faults.details import (
     SHAPE_ELEMENTS_MAX,
@@ -63,6 +62,10 @@ from tenfold.node.faults.pipeline import Failure, Pipeline
 from tenfold.node.faults.table import Request as FaultRequest
 from tenfold.node.faults.ticket import Dropped, Origin, choose_fault, current_ticket
 
+FEATURE_WIDE_COLUMNS = "wide-column tables"
+"""Feature flag: the node's items engine reads, writes and expires the rows of the Cassandra protocol."""
+FEATURE_USER_TYPES = "CQL user-defined types"
+"""Feature flag: the node understands these types. An older one would drop them when it changes the CQL schema."""
 SERVICE = "cassandra"
 TIMEOUT_S = 8.0
 """Shorter than the ten seconds that drivers wait, so that they get the server's error."""

@@ -38,11 +38,12 @@ from tenfold.extensions.dynamodb.protocols.dynamodb.validation import name_in_ar
 from tenfold.extensions.items import client as items
 from tenfold.extensions.items.client.schema import GLOBAL_INDEXES, TABLES, Schema, has_multi_attribute_key
 from tenfold.extensions.items.engine.maintenance import apply_pending_changes, replace_description
-from tenfold.node.engines.features import FEATURE_MULTI_ATTRIBUTE_KEYS
 from tenfold.node.faults.hook import RequestHook
 from tenfold.proto.gen.items_pb2 import ItemAnswer, ItemQuery
 from tenfold.proto.gen.txn_pb2 import TxnOp
 
+FEATURE_MULTI_ATTRIBUTE_KEYS = "multi-attribute index keys"
+"""Feature flag: the node maintains indexes of items whose partition key or sort key has several attributes."""
 CHANGE_WAIT_S = 1.0
 """How long a request waits for the shards to apply a change, so that a quick one is reported as complete."""
 NO_SUCH_TABLE_PREFIX = "table: there is no"

@@ -24,6 +24,10 @@ from tenfold.cluster.grouping import group_by_key
 from tenfold.extensions.elasticsearch.protocols.elasticsearch import faults
 from tenfold.extensions.elasticsearch.protocols.elasticsearch.aggregation_plan import AggregationPlan
 from tenfold.extensions.elasticsearch.protocols.elasticsearch.errors import summarize_shards
+from tenfold.extensions.elasticsearch.protocols.elasticsearch.features import (
+    FEATURE_LOG_SEARCH,
+    FEATURE_REPOSITORY_SEARCH,
+)
 from tenfold.extensions.elasticsearch.protocols.elasticsearch.indexes import Index, IndexCatalog
 from tenfold.extensions.elasticsearch.protocols.elasticsearch.search_plan import (
     SearchOptions,
@@ -38,7 +42,6 @@ from tenfold.extensions.search.engine.messages import Json, JsonObject, ShardRes
 from tenfold.extensions.search.engine.shard_index import search_empty
 from tenfold.extensions.search.engine.sorter import sort_key
 from tenfold.extensions.search.engine.validation import parse_object
-from tenfold.node.engines.features import FEATURE_LOG_SEARCH, FEATURE_REPOSITORY_SEARCH
 from tenfold.proto.gen.search_pb2 import SearchQuery
 
 SHARDS_MAX = 256

@@ -32,6 +32,7 @@ from tenfold.extensions.elasticsearch.protocols.elasticsearch.errors import (
     unavailable_error,
     validation_error,
 )
+from tenfold.extensions.elasticsearch.protocols.elasticsearch.features import FEATURE_LOG_SEARCH
 from tenfold.extensions.elasticsearch.protocols.elasticsearch.filters import (
     SOURCE_PARAMETERS,
     SourceFilter,
@@ -50,7 +51,6 @@ from tenfold.extensions.search.engine.validation import (
     parse_object,
     parse_text,
 )
-from tenfold.node.engines.features import FEATURE_LOG_SEARCH
 from tenfold.proto.gen.search_pb2 import SearchOp, SearchOutcome, SearchQuery
 
 BATCH_BYTES = 256 * 1024

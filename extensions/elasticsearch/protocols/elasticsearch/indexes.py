@@ -31,6 +31,11 @@ from tenfold.extensions.elasticsearch.protocols.elasticsearch.errors import (
     retryable_error,
     summarize_shards,
 )
+from tenfold.extensions.elasticsearch.protocols.elasticsearch.features import (
+    FEATURE_INDEX_OPTIONS,
+    FEATURE_LOG_SEARCH,
+    FEATURE_REPOSITORY_SEARCH,
+)
 from tenfold.extensions.elasticsearch.protocols.elasticsearch.mappings import (
     check_additions,
     check_analyzer_names,
@@ -57,7 +62,6 @@ from tenfold.extensions.search.engine.fields import DOC_COUNT, Field, parse_fiel
 from tenfold.extensions.search.engine.leases import CLOCK_DRIFT
 from tenfold.extensions.search.engine.messages import Json, JsonObject
 from tenfold.extensions.search.engine.validation import select_by_wildcard
-from tenfold.node.engines.features import FEATURE_INDEX_OPTIONS, FEATURE_LOG_SEARCH, FEATURE_REPOSITORY_SEARCH
 from tenfold.node.protocols.endpoints.ids import UUID_BYTES, base64_uuid
 from tenfold.proto.gen.search_pb2 import SearchOp, SearchOutcome, SearchQuery
 

@@ -11,9 +11,12 @@ from tenfold.extensions.graph.engine.worker_pool import WorkerPool
 from tenfold.extensions.graph.engine.write_turns import ClusterLock, WriteTurns
 from tenfold.extensions.graph.protocols.bolt.requests import StatementRunner
 from tenfold.extensions.graph.protocols.bolt.server import BoltServer
-from tenfold.node.engines.features import FEATURE_GRAPH_FORMAT_2, FEATURE_GRAPHS
 from tenfold.node.protocols.endpoints.registry import Endpoints
 
+FEATURE_GRAPHS = "graphs"
+"""Feature flag: the node has the graph store."""
+FEATURE_GRAPH_FORMAT_2 = "graph format 2"
+"""Feature flag: the node reads graphs with temporal values, byte arrays and constraints on relationships."""
 TURN_LOCK_PREFIX = "tenfold/graph/"
 """The start of the name of a graph's lock. Writers take turns with it only to avoid conflicts between commits."""
 TURN_LOCK_TTL_S = 2.0

@@ -28,10 +28,11 @@ from tenfold.extensions.kafka.protocols.kafka.broker import Broker, Topic, get_t
 from tenfold.extensions.kafka.protocols.kafka.errors import KafkaError, code_of, message_of
 from tenfold.extensions.kafka.protocols.kafka.messages import NO_THROTTLE
 from tenfold.extensions.kafka.protocols.kafka.topic_ids import names_by_id, topic_id_of
-from tenfold.node.engines.features import FEATURE_APPEND_TIME
 from tenfold.node.engines.stream.catalog import settings_lock_name
 from tenfold.proto.gen.stream_pb2 import StreamSettings
 
+FEATURE_APPEND_TIME = "log append time"
+"""Feature flag: the node's Kafka endpoint honours `message.timestamp.type=LogAppendTime`."""
 BROKER_DEFAULT = -1
 """The partition count or replication factor of a client that leaves the choice to the broker."""
 QUOTED_NAME_MAX = 300

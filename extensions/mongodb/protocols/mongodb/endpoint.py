@@ -10,10 +10,15 @@ from tenfold.extensions.mongodb.engine.background import MongoTasks
 from tenfold.extensions.mongodb.engine.cursors import Cursors
 from tenfold.extensions.mongodb.engine.router import Router
 from tenfold.extensions.mongodb.protocols.mongodb.server import MongoServer
-from tenfold.node.engines.features import FEATURE_MONGODB, FEATURE_MONGODB_OPTIONS, FEATURE_MONGODB_TRANSACTIONS
 from tenfold.node.protocols.endpoints.registry import Endpoints
 from tenfold.proto.gen.mongodb_pb2 import MongoCursorBatch, MongoCursorRequest
 
+FEATURE_MONGODB = "mongodb"
+"""Feature flag: the node has the store of MongoDB collections."""
+FEATURE_MONGODB_TRANSACTIONS = "mongodb transactions"
+"""Feature flag: the node has MongoDB's transactions, change log, collations, and text and geospatial indexes."""
+FEATURE_MONGODB_OPTIONS = "mongodb collection options"
+"""Feature flag: the node has MongoDB's default collations, validators, views, hidden indexes and renames."""
 NAME = "mongodb"
 FORWARD_TIMEOUT_S = 60.0
 """How long a request for a cursor waits for the node that holds the cursor."""

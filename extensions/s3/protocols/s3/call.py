@@ -20,10 +20,11 @@ from tenfold.extensions.s3.protocols.s3.errors import S3Error
 from tenfold.extensions.s3.protocols.s3.parameters import Schema, parse_number
 from tenfold.extensions.s3.protocols.s3.payload import Payload
 from tenfold.extensions.s3.protocols.s3.responses import last_modified
-from tenfold.node.engines.features import FEATURE_OBJECT_PROTECTION
 from tenfold.node.protocols.http.server import Request, Response
 from tenfold.proto.gen.blob_pb2 import BlobAnswer, BlobObject, BlobOp, BlobQuery, BlobRequest, BlobResult, BlobSettings
 
+FEATURE_OBJECT_PROTECTION = "object protection"
+"""Feature flag: the node enforces bucket policies, ACLs, Object Lock and customer keys, and stores all S3 settings."""
 KEY_BYTES_MAX = 1024
 PAGE_SIZE_MAX = 1000
 PARTS_MAX = 10_000

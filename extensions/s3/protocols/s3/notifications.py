@@ -19,9 +19,10 @@ from tenfold.extensions.s3.protocols.s3.parameters import Schema
 from tenfold.extensions.s3.protocols.s3.responses import ACCOUNT
 from tenfold.extensions.sns.protocols.sns.topics import TopicClient
 from tenfold.node.engines.blob.events import event_type_includes
-from tenfold.node.engines.features import FEATURE_SNS_EVENTS
 from tenfold.proto.gen.blob_pb2 import BlobNotice, BlobSettings
 
+FEATURE_SNS_EVENTS = "bucket events to SNS"
+"""Feature flag: the node sends a bucket's events to an SNS topic, and copies them for its subscribers."""
 SKIP_VALIDATION = "x-amz-skip-destination-validation"
 NOTICES_MAX = 100
 """The most notification rules that a bucket may have."""

@@ -10,9 +10,11 @@ from functools import partial
 from tenfold.extensions.zookeeper.protocols.zookeeper.connection import Connection
 from tenfold.extensions.zookeeper.protocols.zookeeper.sequencer import Sequencer
 from tenfold.extensions.zookeeper.protocols.zookeeper.service import SERVICE, Service
-from tenfold.node.engines.features import FEATURE_ZOOKEEPER
 from tenfold.node.protocols.endpoints.registry import Endpoints
 from tenfold.node.protocols.endpoints.stream_server import StreamServer
+
+FEATURE_ZOOKEEPER = "zookeeper"
+"""Feature flag: the node has the store of the ZooKeeper tree, and expires its sessions."""
 
 
 async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) -> Callable[[], Awaitable[None]]:

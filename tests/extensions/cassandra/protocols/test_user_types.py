@@ -2,7 +2,7 @@
 
 import pytest
 
-from tenfold.node.engines.features import FEATURE_USER_TYPES
+from tenfold.extensions.cassandra.protocols.cassandra.service import FEATURE_USER_TYPES
 from tests.extensions.cassandra.protocols.cql_world import Node
 
 

@@ -5,8 +5,8 @@ from collections import Counter
 
 import pytest
 
+from tenfold.extensions.elasticsearch.protocols.elasticsearch.features import FEATURE_LOG_SEARCH
 from tenfold.extensions.search.engine import shard_search
-from tenfold.node.engines.features import FEATURE_LOG_SEARCH
 from tests.extensions.elasticsearch.protocols.elastic_world import ElasticWorld, search
 from tests.extensions.elasticsearch.protocols.hits import ids, scroll_through
 from tests.extensions.elasticsearch.protocols.opensearch import dashboards

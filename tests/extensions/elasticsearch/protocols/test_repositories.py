@@ -6,8 +6,8 @@ import re
 
 import pytest
 
+from tenfold.extensions.elasticsearch.protocols.elasticsearch.features import FEATURE_REPOSITORY_SEARCH
 from tenfold.extensions.search.engine.query.translator import WRAPPED_LENGTH_MAX
-from tenfold.node.engines.features import FEATURE_REPOSITORY_SEARCH
 from tests.extensions.elasticsearch.protocols.elastic_world import ElasticWorld, search
 
 TEXTS = ["fox fox dog dog owl", "fox and dog", "a fox in a long sentence", "dog", "owl", "cat"]

@@ -8,7 +8,8 @@ import pytest
 from tenfold.cluster.errors import TenfoldError
 from tenfold.node.engines.database.machine import SqlMachine
 from tenfold.node.engines.reset.contents import find_data_in_shard, find_data_outside_shards
-from tenfold.node.engines.reset.hook import ResetHook
+from tenfold.node.engines.reset.data_snapshot import _save_shard
+from tenfold.node.engines.reset.hook import Lifetime, NotRestorable, ResetHook
 from tenfold.node.engines.two_phase_commit.participant import Participant
 
 
@@ -24,13 +25,23 @@ def test_every_row_of_a_new_state_machine_is_data():
     assert find_data_in_shard(replica_with(object(), [(b"", b"")])) == {"data of the service tally"}
 
 
+def test_a_state_machine_without_snapshots_prevents_one_only_while_it_has_data():
+    def save(rows):
+        replica = replica_with(object(), rows)
+        replica.applier.time_ms = 0
+        replica.applier.machines["txn"] = SimpleNamespace(used=lambda view: False)
+        return _save_shard(replica, [], Lifetime(), wall_ms=0)
+
+    assert save([]).machines == []
+    with pytest.raises(NotRestorable, match="no snapshots: tally"):
+        save([(b"key", b"value")])
+
+
 def test_every_row_of_a_new_store_is_data_unless_a_reset_keeps_it():
     database = Participant(apsw.Connection(":memory:"))
     schema = "CREATE TABLE tokens(n INTEGER PRIMARY KEY AUTOINCREMENT); CREATE TABLE serial(n)"
     database.sql(f"{schema}; INSERT INTO serial VALUES(1)")
-    database.stores["limiter"] = SimpleNamespace(
-        schema=schema, changes=(), batched_migrations=(), kept_tables=("serial",), data_queries=None
-    )
+    database.stores["limiter"] = SimpleNamespace(schema=schema, changes=(), kept_tables=("serial",), data_queries=None)
     assert database.find_data() == set()
     database.sql("INSERT INTO tokens VALUES(NULL)")
     assert database.find_data() == {"data of the service limiter"}
