@@ -31,6 +31,7 @@ def test_every_pure_state_machine_is_under_contract():
     assert set() < machines <= set(contracts()["pure"]["source_modules"])
 
 
+CONTRACT_FILES = ("pyproject.toml", "tests/tidy/required_extensions.py")
 VIOLATIONS = [
     ("packages", "client/__init__.py", "import tenfold.chaos", "tenfold.chaos"),
     ("public-api", "extensions/demo/demo.py", "import tenfold", "tenfold"),
@@ -50,6 +51,35 @@ VIOLATIONS = [
         "tenfold.extensions.explorer.explore.races",
     ),
     ("core", "chaos/cli.py", "import tenfold.extensions.explorer", "tenfold.extensions.explorer"),
+    ("core", "tenfold/pytest_plugin.py", "import tenfold.extensions.lessons", "tenfold.extensions.lessons"),
+    ("core", "node/app.py", "import tenfold.extensions.items.engine", "tenfold.extensions.items.engine"),
+    ("requires", "extensions/kinesis/__init__.py", "import tenfold.extensions.edge", "tenfold.extensions.edge"),
+    ("extension-checks", "extensions/sqs/checks/__init__.py", "import tenfold.bench", "tenfold.bench"),
+    (
+        "extension-protocols",
+        "extensions/gcs/protocols/__init__.py",
+        "import tenfold.node.doctor",
+        "tenfold.node.doctor",
+    ),
+    ("extension-engines", "extensions/graph/engine/limits.py", "import tenfold.node.services", "tenfold.node.services"),
+    (
+        "extension-engines",
+        "extensions/zookeeper/engine/expiry.py",
+        "import tenfold.extensions.zookeeper.protocols",
+        "tenfold.extensions.zookeeper.protocols",
+    ),
+    (
+        "extension-clients",
+        "extensions/edge/client/spec.py",
+        "import tenfold.node.directories",
+        "tenfold.node.directories",
+    ),
+    (
+        "start-up",
+        "chaos/selftest/sim/cli.py",
+        "import tenfold.chaos.selftest.services.kv",
+        "tenfold.chaos.selftest.services.kv",
+    ),
     (
         "workloads",
         "chaos/selftest/services/kv/workload.py",
@@ -75,7 +105,7 @@ def test_every_violation_is_reported_by_its_contract(tmp_path):
     """A copy of the source gets all violations at once, and a module that belongs to no part of the node."""
     shutil.copytree(tree.ROOT / "tenfold", tmp_path / "tenfold", symlinks=True)
     for name in tree.files():
-        if name == "pyproject.toml" or (name.endswith(".py") and not name.startswith("tests/")):
+        if name in CONTRACT_FILES or (name.endswith((".py", "/extension.json")) and not name.startswith("tests/")):
             (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(tree.ROOT / name, tmp_path / name)
     for _, path, line, _ in VIOLATIONS:
@@ -87,7 +117,9 @@ def test_every_violation_is_reported_by_its_contract(tmp_path):
     parts = re.split(r"^(.+)\n-+\n", result.stdout, flags=re.MULTILINE)
     reports = dict(zip(parts[1::2], parts[2::2], strict=True))
     for contract, path, _, imported in VIOLATIONS:
-        module = f"tenfold.{path.removesuffix('.py').removesuffix('/__init__').replace('/', '.')}"
+        module = (
+            f"tenfold.{path.removeprefix('tenfold/').removesuffix('.py').removesuffix('/__init__').replace('/', '.')}"
+        )
         unwrapped_report = " ".join(reports[contracts()[contract]["name"]].split())
         assert f"{module} -> {imported} (l." in unwrapped_report, (contract, module, result.stdout)
     assert "- tenfold.node.stray\n" in reports[contracts()["node"]["name"]], result.stdout
