@@ -2,23 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Container, Sequence
+from functools import cache
 
-SPELLINGS = (
+from tenfold.cluster.extensions import manifests
+
+CORE_SPELLINGS = (
     ("kv", "keys", "key"),
     ("lock", "locks"),
     ("queue", "queues"),
     ("stream", "streams"),
     ("blob", "blobs"),
     ("cache", "redis"),
-    ("sql", "postgres"),
-    ("graph", "graphs"),
 )
+
+
+@cache
+def all_spellings() -> Sequence[Sequence[str]]:
+    """Return the spellings of each service that has several. An extension has them in its manifest."""
+    return [*CORE_SPELLINGS, *(manifest.spellings for manifest in manifests().values() if manifest.spellings)]
 
 
 def spellings_of(name: str) -> list[str]:
     """Return `name` and, if it is that of a service, the other spellings."""
-    return [name, *(other for spellings in SPELLINGS if name in spellings for other in spellings if other != name)]
+    return [name, *(other for names in all_spellings() if name in names for other in names if other != name)]
 
 
 def respell(name: str, choices: Container[str]) -> str:

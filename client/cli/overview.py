@@ -10,13 +10,10 @@ from tenfold.cluster.manual import docs_command
 SECTIONS: Mapping[str, tuple[str, ...]] = MappingProxyType(
     {
         "Start here": ("up", "env", "status", "kill", "down"),
-        "Learn": ("learn", "docs", "demo", "example", "explain"),
-        "Test under faults": ("pytest", "chaos", "fault", "pause", "resume", "heal", "sim"),
+        "Learn": ("docs", "example", "explain"),
+        "Test under faults": ("chaos", "fault", "pause", "resume", "heal", "sim"),
         "Observe and measure": ("ui", "trace", "logs", "ring", "bench", "doctor"),
-        "Use a service": (
-            *("kv", "lock", "queue", "stream", "blob", "cache", "items", "sql", "search", "graph", "edge"),
-            "schema",
-        ),
+        "Use a service": ("kv", "lock", "queue", "stream", "blob", "cache", "schema"),
         "Operate": (
             "stop",
             "restart",
@@ -32,7 +29,9 @@ SECTIONS: Mapping[str, tuple[str, ...]] = MappingProxyType(
         "Several hosts and access": ("serve", "token", "proxy", "access"),
     }
 )
-"""The top-level commands under each heading of the help, in order. Every command belongs to one section."""
+"""The core's top-level commands under each heading of the help, in order. Each belongs to one section."""
+EXTENSIONS = "Extensions"
+"""The last heading, which has all other commands."""
 
 CHOOSING_FAULTS = f"To choose a way to cause faults, see the top of `{docs_command('faults')}`."
 
@@ -49,8 +48,6 @@ EXPECTED_COMMANDS: Mapping[str, str] = MappingProxyType(
         "man": "docs",
         "manual": "docs",
         "version": "--version",
-        "explore": "chaos explore",
-        "test": "chaos test",
     }
 )
 """Top-level commands that other tools have, and what does that job here. Similar spelling would suggest another one."""

@@ -16,7 +16,7 @@ import typer
 from typer.core import TyperCommand, TyperGroup
 
 from tenfold.client.cli.help_page import format_help_page
-from tenfold.client.cli.overview import EXPECTED_COMMANDS, SECTIONS, SYNONYMS
+from tenfold.client.cli.overview import EXPECTED_COMMANDS, EXTENSIONS, SECTIONS, SYNONYMS
 from tenfold.client.cli.plain_values import convert_plain_values
 from tenfold.cluster import extensions, renamed
 from tenfold.cluster.lazy_mapping import LazyMapping
@@ -79,19 +79,20 @@ class Group(TyperGroup):
 
 
 class SectionedGroup(Group):
-    """A group whose help lists the commands under the headings of `sections`."""
+    """A group whose help lists the commands under the headings of `sections`, and the rest by name."""
 
     sections: ClassVar[Mapping[str, Sequence[str]]]
+    last_heading: ClassVar[str | None] = None
 
     def list_commands(self, ctx: Any) -> list[str]:
         in_sections = [name for names in self.sections.values() for name in names if name in self.commands]
-        return [*in_sections, *(name for name in self.commands if name not in in_sections)]
+        return [*in_sections, *sorted(name for name in self.commands if name not in in_sections)]
 
     def format_help(self, ctx: Any, formatter: Any) -> None:
         headings = {name: heading for heading, names in self.sections.items() for name in names}
         for name, command in self.commands.items():
             if isinstance(command, TyperCommand | TyperGroup):
-                command.rich_help_panel = headings.get(name)
+                command.rich_help_panel = headings.get(name, self.last_heading)
         super().format_help(ctx, formatter)
 
 
@@ -99,11 +100,14 @@ class RootGroup(SectionedGroup):
     """The `tenfold` command."""
 
     sections = SECTIONS
+    last_heading = EXTENSIONS
 
     def advise(self, word: str) -> str:
         from tenfold.cluster.faults.kinds import Kind  # Imported late to keep start-up fast.
 
         meant = f"fault {word}" if word in tuple(Kind) else EXPECTED_COMMANDS.get(word)
+        if word in extensions.commands_in("chaos"):
+            meant = f"chaos {word}"
         return f"there is no command `tenfold {word}`; use `tenfold {meant}`" if meant else ""
 
 

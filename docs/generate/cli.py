@@ -11,8 +11,9 @@ from typer.main import get_command
 from docs.generate.markdown import code_list, paragraph, table
 from tenfold import compose
 from tenfold.client.cli.output import Exit
+from tenfold.client.cli.typer_classes import RootGroup
 from tenfold.cluster import renamed
-from tenfold.cluster.service_names import SPELLINGS
+from tenfold.cluster.service_names import all_spellings
 
 COMMON_OPTIONS = ("--dir", "--deadline", "--json")
 EXIT_CODES = {
@@ -33,15 +34,16 @@ JSON_EXCEPTIONS = (
 
 
 def commands() -> dict[str, Any]:
-    """Return every visible command and group by its full name, each group before its commands."""
+    """Return every visible command and group by its full name, each group before its commands, and the core first."""
     return dict(_walk("tenfold", get_command(compose([], complete=True))))
 
 
 def _walk(path: str, command: Any) -> Iterator[tuple[str, Any]]:
     yield path, command
-    for name, child in getattr(command, "commands", {}).items():
-        if not child.hidden:
-            yield from _walk(f"{path} {name}", child)
+    children = getattr(command, "commands", {})
+    for name in command.list_commands(None) if isinstance(command, RootGroup) else children:
+        if not children[name].hidden:
+            yield from _walk(f"{path} {name}", children[name])
 
 
 def blocks() -> Iterator[str]:
@@ -55,7 +57,7 @@ def blocks() -> Iterator[str]:
         """In a terminal, tables and reports are wrapped to its width, or to `COLUMNS`. A pipe gets each row on one
         line."""
     )
-    spellings = "; ".join(", ".join(f"`{spelling}`" for spelling in service) for service in SPELLINGS)
+    spellings = "; ".join(", ".join(f"`{spelling}`" for spelling in service) for service in all_spellings())
     yield paragraph(f"Wherever a command takes the name of a service, these spellings mean the same: {spellings}.")
     top_level = [(path, command) for path, command in tree.items() if path.count(" ") == 1]
     rows = [(f"[`{path}`](#{path.replace(' ', '-')})", command.help.split("\n\n")[0]) for path, command in top_level]
@@ -91,7 +93,7 @@ def _common(tree: dict[str, Any]) -> dict[str, Any]:
 def _parameters(path: str, command: Any, shared: dict[str, str]) -> Iterator[str]:
     arguments = [parameter for parameter in command.params if parameter.param_type_name == "argument"]
     options = [parameter for parameter in command.params if parameter.param_type_name == "option"]
-    common = [option for option in options if shared.get(option.opts[0]) == option.help]
+    common = [option for option in options if (option.opts[0], option.help) in shared.items()]
     usage = [_metavar(argument) if argument.required else f"[{_metavar(argument)}]" for argument in arguments]
     yield f"Usage: `{' '.join([path, '[OPTIONS]', *usage])}`"
     rows = [(f"`{_metavar(argument)}`", *_default_and_description(argument)) for argument in arguments]
@@ -122,9 +124,10 @@ def _option_row(option: Any) -> tuple[str, str, str]:
 
 def _default_and_description(parameter: Any) -> tuple[str, str]:
     """A help text that ends with "Default: ..." describes a default that is not a plain value."""
-    if stated := re.fullmatch(r"(.*) Default: (.*)\.", parameter.help):
+    help_text = parameter.help or ""
+    if stated := re.fullmatch(r"(.*) Default: (.*)\.", help_text):
         return stated[2], stated[1]
-    return _default(parameter), parameter.help
+    return _default(parameter), help_text
 
 
 def _default(parameter: Any) -> str:

@@ -10,6 +10,7 @@ from tenfold.client.cli import overview
 from tenfold.client.cli.cluster.targets import resolve_roles
 from tenfold.client.cli.commands.fault import _warn_about_missing_units
 from tenfold.client.cli.output import Failure, run_app
+from tenfold.cluster import extensions
 from tests.client.cli.command_tree import COMMANDS, parse
 
 
@@ -30,6 +31,9 @@ def run(capsys, tmp_path, monkeypatch):
 def test_every_command_is_in_one_section_of_the_help():
     listed = [name for names in overview.SECTIONS.values() for name in names]
     commands = [path.split()[1] for path in COMMANDS if path.count(" ") == 1]
+    groups = extensions.folders(extensions.Part.COMMANDS)
+    assert not set(listed) - set(commands)
+    listed += [name for name, folder in groups.items() if folder.name == "commands"] + [*extensions.commands_in("")]
     assert not [name for name in commands if listed.count(name) != 1], "add it to SECTIONS in client/cli/overview.py"
 
 
@@ -38,7 +42,8 @@ def test_the_help_starts_with_the_five_first_commands(line, run):
     code, text = run(line)
     assert code == 0 and "`tenfold docs faults`" in text
     assert re.findall(r"^  ([a-z]+) ", text, re.MULTILINE)[:5] == ["up", "env", "status", "kill", "down"]
-    assert re.findall(r"^(\w.+):$", text, re.MULTILINE) == [*overview.SECTIONS, "Options"]
+    further = [overview.EXTENSIONS] if extensions.manifests() else []
+    assert re.findall(r"^(\w.+):$", text, re.MULTILINE) == [*overview.SECTIONS, *further, "Options"]
 
 
 @pytest.mark.parametrize("line", ["help kv get", "kv help get", "kv get -h"])
