@@ -182,11 +182,12 @@ def _render_docstring(service: ClassInfo) -> str:
 
 def _render_guard(service: ClassInfo) -> str:
     """Return the line that raises a clear error if the service's extension has been deleted, or "" in the core."""
-    extension = _extension_of(service)
+    extension = extension_of(service)
     return f'        require("{extension}", "client.{service.attribute}")\n' if extension else ""
 
 
-def _extension_of(info: ClassInfo) -> str:
+def extension_of(info: ClassInfo) -> str:
+    """Return the name of the extension that defines a class, or "" in the core."""
     packages = ((name, manifest.package) for name, manifest in extensions.manifests().items())
     return next((name for name, package in packages if info.module.startswith(f"{package}.")), "")
 
@@ -228,7 +229,7 @@ def render_facades() -> str:
     classes = resolve_inheritance(parse_classes())
     services = find_services(classes)
     wrappers = find_sync_wrappers(services, classes)
-    exported = [info for info in classes if info.name in TRANSACTION_TYPES and _extension_of(info)]
+    exported = [info for info in classes if info.name in TRANSACTION_TYPES and extension_of(info)]
     imports = _render_imports({*services, *wrappers.values(), *exported, CONTEXT, LOOP})
     names = ", ".join(f'"{name}"' for name in sorted(["Facades", "SyncFacades", *(info.name for info in exported)]))
     return (

@@ -14,6 +14,8 @@ from functools import cached_property
 from itertools import pairwise
 from typing import Any
 
+from tenfold.cluster.extensions import manifests
+
 SIGNATURE_COLUMNS_MAX = 100
 
 
@@ -32,7 +34,7 @@ def describe_class(owner: type, names: Collection[str], *, has_constructor: bool
     """Yield the blocks for a class, its fields, and its members with these `names`."""
     definition = _parse(owner)
     yield f"## {owner.__name__}"
-    yield f"Defined in `{owner.__module__}`."
+    yield f"Defined in `{_import_path(owner.__module__)}`."
     if has_constructor:
         constructor = vars(owner).get("__init__") or owner.__new__
         yield _code(_signature(constructor, owner.__name__))
@@ -59,9 +61,18 @@ def describe_class(owner: type, names: Collection[str], *, has_constructor: bool
 
 def describe_function(function: Callable[..., object]) -> Iterator[str]:
     yield f"## {function.__name__}"
-    yield f"Defined in `{function.__module__}`."
+    yield f"Defined in `{_import_path(function.__module__)}`."
     yield _code(_signature(function))
     yield inspect.getdoc(function) or ""
+
+
+def _import_path(module: str) -> str:
+    """Return the name under which users import a module. That of an extension's client is the released one."""
+    for manifest in manifests().values():
+        for old, new in manifest.old_modules.items():
+            if new == "client" and f"{module}.".startswith(f"{manifest.package}.client."):
+                return old + module.removeprefix(f"{manifest.package}.client")
+    return module
 
 
 def _own_classes(owner: type) -> list[type]:

@@ -9,18 +9,35 @@ from __future__ import annotations
 import inspect
 from collections.abc import Iterator
 from importlib import import_module
+from pathlib import Path
 from typing import Any, NamedTuple
 
 from docs.generate.docstrings import describe_class, describe_function, public_members
 from docs.generate.markdown import code_list, paragraph, table
+from tenfold.client import generate
+from tenfold.cluster.extensions import manifests
+
+DOCS = Path(__file__).parents[1]
 
 
 class Topic(NamedTuple):
     title: str
     introduction: str
-    """The path of the page that explains the topic with examples."""
+    """The path of the page that explains the topic with examples, if there is one."""
     names_by_module: dict[str, str]
     """The modules below `tenfold`, each with names that are separated by spaces."""
+
+
+def _topics_of_extensions() -> dict[str, Topic]:
+    """Return a page for each extension's client. `python_api` in the manifest may replace any field of the default."""
+    topics = {}
+    for service in generate.find_services(generate.resolve_inheritance(generate.parse_classes())):
+        if name := generate.extension_of(service):
+            page = f"services/{name}"
+            introduction = page if (DOCS / f"{page}.md").exists() else ""
+            default = Topic(name.capitalize(), introduction, {service.module.removeprefix("tenfold."): service.name})
+            topics[name] = default._replace(**manifests()[name].python_api)
+    return topics
 
 
 TOPICS = {
@@ -106,30 +123,11 @@ TOPICS = {
             "client.blob.locations": "StoredFile",
         },
     ),
-    "items": Topic(
-        "Items and transactions",
-        "services/items",
-        {
-            "client.items": "Items",
-            "client.items.table": "Table ItemPage",
-            "client.items.schema": "Description",
-            "client.transaction": "Transaction",
-        },
-    ),
     "cache": Topic(
         "Cache", "services/cache", {"client.cache": "Cache", "client.cache.settings": "Settings Stats Command"}
     ),
-    "search": Topic("Search", "services/search", {"client.search": "Search SearchResult Hit Index Postings"}),
-    "edge": Topic(
-        "Edge",
-        "services/edge",
-        {
-            "client.edge": "Edge Route Changes ConsumerCredential",
-            "client.edge.bans": "Ban",
-            "client.edge.certificates": "CertificateInfo",
-        },
-    ),
     "access": Topic("Access control", "guides/access", {"client.access": "Access IssuedCredential CredentialInfo"}),
+    **_topics_of_extensions(),
 }
 
 CONSTRUCTED_BY_USERS = frozenset({"Client", "SyncClient", "LocalCluster", "Put", "Increment", "CompareAndSet"})
@@ -185,7 +183,8 @@ def _index() -> Iterator[str]:
 
 def _page(topic: Topic) -> Iterator[str]:
     yield f"# {topic.title} in Python"
-    yield f"See the [index of the API](python-api.md), and the [examples](../{topic.introduction}.md)."
+    examples = f", and the [examples](../{topic.introduction}.md)" if topic.introduction else ""
+    yield f"See the [index of the API](python-api.md){examples}."
     for definition in definitions(topic):
         if inspect.isclass(definition):
             has_constructor = definition.__name__ in CONSTRUCTED_BY_USERS
