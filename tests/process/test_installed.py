@@ -3,7 +3,9 @@
 It does not shadow a user's modules, and the cluster directory and programs of 0.1.0 (`release_0_1_0`) still work.
 """
 
+import re
 import shutil
+import sys
 from pathlib import Path
 
 import pytest
@@ -62,6 +64,22 @@ assert "search" in metadata.metadata("tenfold").get_all("Provides-Extra")
     assert "locks" in run(["tenfold", "docs", "--search", "fencing token"], tmp_path, installed)
 
 
+@pytest.mark.extended
+def test_a_type_checker_finds_the_released_names_of_the_extensions_clients(installed, tmp_path):
+    (tmp_path / "program.py").write_text("""
+from tenfold import Client
+from tenfold.client import search
+from tenfold.client.edge.bans import Ban
+from tenfold.client.items import Table
+
+def use(client: Client, ban: Ban, hit: search.Hit) -> Table:
+    reveal_type(hit.id)
+    return client.transaction().table("orders")
+""")
+    mypy = [sys.executable, "-m", "mypy", "--strict", "--python-executable", installed / "python", "program.py"]
+    assert re.search('Revealed type is "(builtins.)?str"', run(mypy, tmp_path))
+
+
 def test_an_old_directory_keeps_its_keys_and_locks(users_folder, installed):
     program = f"""
 import asyncio
@@ -105,6 +123,8 @@ import client.client, proto, tenfold, tenfold.client.client, tenfold.cluster.err
 import client.lock_held, client.sync_lock, tenfold.client.lock.held, tenfold.client.lock.sync
 assert TenfoldError is tenfold.cluster.errors.TenfoldError and client.client is tenfold.client.client
 assert client.lock_held is tenfold.client.lock.held and client.sync_lock is tenfold.client.lock.sync
+import client.items.table, tenfold.extensions.items.client.table
+assert client.items.table is tenfold.extensions.items.client.table
 assert proto.OWNER == "Google"
 """
     run(["python", "-c", program], tmp_path, installed)
