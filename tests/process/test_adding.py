@@ -11,7 +11,7 @@ import pytest
 from tests.tidy import tree
 
 BLOCK = re.compile(r"^```\w+ (\S+/\S+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
-FILE_COUNT = 5
+FILE_COUNT = 7
 LINES_MAX = 100
 
 
@@ -49,7 +49,11 @@ def test_tutorial_adds_a_working_service(repository_copy):
     subprocess.run(["git", "init", "--quiet"], cwd=repository_copy, check=True)
     run("tenfold.proto.generate")
     run("tenfold.client.generate")
-    run("pytest -n 0 tests/node/engines/counter/test_store.py tests/tidy/test_code.py")
+    run("docs.generate")
+    assert "### Counter.add" in (repository_copy / "docs/reference/python-counter.md").read_text()
+    guards = "tests/tidy/test_code.py tests/tidy/test_python_api.py tests/client/cli/test_help.py"
+    run(f"pytest -n 0 tests/extensions/counter tests/client/cli/test_advice.py {guards}")
+    assert re.search(r"^Extensions:\n(  .*\n)*  counter ", run("tenfold --help"), re.MULTILINE)
     try:
         run("tenfold up --nodes 1 --protocols none")
         assert [run(f"tenfold counter {arguments}") for arguments in ("add a", "add a --by 4", "get a")] == [
