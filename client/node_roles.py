@@ -8,7 +8,7 @@
     queue:NAME    leads the most partitions of this queue
     topic:NAME    leads the most partitions of this topic
 
-An extension adds roles, such as `table:NAME`, with the `SHARD_FINDERS` of its `node_roles.py`.
+An extension adds roles, such as `table:NAME`, under `node_roles` in its manifest.
 Experiments and the commands `kill`, `pause` and `fault` accept these words wherever they accept a node.
 """
 
@@ -19,6 +19,8 @@ import json
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping
+from functools import partial
+from importlib import import_module
 from typing import TYPE_CHECKING, NamedTuple
 
 from tenfold.cluster import extensions
@@ -125,13 +127,21 @@ async def _shards_of_topic(client: Client, topic: str) -> list[int]:
     return [client.stream.shard_of(topic, number) for number, _ in enumerate(await client.stream.describe(topic))]
 
 
+async def _shards_in_extension(module: str, client: Client, name: str) -> list[int]:
+    return list(await import_module(module).find_shards(client, name))
+
+
 SHARD_FINDERS: dict[str, Callable[[Client, str], Awaitable[list[int]]]] = {
     "key": _shards_of_key,
     "lock": _shards_of_key,  # Locks are sharded by name, like keys.
     "redis": _shards_of_redis_database,
     "queue": _shards_of_queue,
     "topic": _shards_of_topic,
-    **{kind: find for module in extensions.load_all("node_roles") for kind, find in module.SHARD_FINDERS.items()},
+    **{
+        kind: partial(_shards_in_extension, f"{manifest.package}.{module}")
+        for manifest in extensions.manifests().values()
+        for kind, module in manifest.node_roles.items()
+    },
 }
 ROLE_FORMS = (PRIMARY, *(f"{kind}:{'DB' if kind == 'redis' else 'NAME'}" for kind in SHARD_FINDERS))
 """The roles besides `leader`, as a list of choices shows them."""

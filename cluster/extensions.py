@@ -48,6 +48,8 @@ class Manifest(NamedTuple):
     command_group: str = ""
     commands: Mapping[str, str] = MappingProxyType({})
     """Commands outside its own group, such as `chaos test`, and the module of the extension whose `app` has each."""
+    node_roles: Mapping[str, str] = MappingProxyType({})
+    """Kinds of targets for faults, such as `table`, and the module of the extension with `find_shards` for each."""
     spellings: Sequence[str] = ()
     """The names by which a command line may refer to its service, if there are several."""
     python_api: Mapping[str, Any] = MappingProxyType({})

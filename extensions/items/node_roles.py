@@ -2,21 +2,16 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from tenfold.client.client import Client
 from tenfold.cluster.errors import Code, TenfoldError
-
-if TYPE_CHECKING:  # Every command that takes a node imports this module, so the slow imports come late.
-    from tenfold.client.client import Client
+from tenfold.extensions.items.client.operations import query
 
 ITEMS_PER_SHARD_MAX = 1000
 """Shards with more items of a table than this count as equal, so that a lookup takes one request for each shard."""
 
 
-async def _shards_of_table(client: Client, table: str) -> list[int]:
+async def find_shards(client: Client, table: str) -> list[int]:
     """Return the shard of each item. A table has no leader of its own, since its items are spread by partition key."""
-    from tenfold.extensions.items.client.operations import query
-
     scan = query((await client.items.schema(table)).stored_name, b"", all=True, limit=ITEMS_PER_SHARD_MAX)
     shards = []
     for shard in client.items.shards:
@@ -24,6 +19,3 @@ async def _shards_of_table(client: Client, table: str) -> list[int]:
     if not shards:
         raise TenfoldError(Code.CONDITION_FAILED, f"the table {table!r} is empty, so no node leads any of its items")
     return shards
-
-
-SHARD_FINDERS = {"table": _shards_of_table}
