@@ -98,6 +98,7 @@ FILE_OPENERS = (
     "cluster/faults/journal.py",
     "cluster/manual.py",
     "cluster/protocols.py",
+    "cluster/service_specs.py",
     "cluster/local/",
     "cluster/security/certificates.py",
     "cluster/security/host_directory.py",
