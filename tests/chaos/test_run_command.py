@@ -143,7 +143,7 @@ def test_the_replay_line_selects_the_same_experiment(run, line):
 
 @pytest.mark.parametrize(
     ("line", "omitted"),
-    [("--seed 1", "lock, queue, stream, blob, cache"), ("--workload kv,lock,sqs,cache", "stream, blob"), ("", None)],
+    [("--seed 1", "lock, queue, stream, blob, cache"), ("--workload kv,lock,queue,cache", "stream, blob"), ("", None)],
 )
 def test_the_first_line_of_any_names_the_services_that_it_leaves_out(run, capsys, line, omitted):
     run(line)

@@ -1,4 +1,4 @@
-"""Unchanged clients of a real node that is cut off. tests/node/protocols/endpoints/test_release.py has the rules."""
+"""Unchanged clients of a real node that is cut off. tests/extensions/whole_product/test_release.py has the rules."""
 
 import os
 import time

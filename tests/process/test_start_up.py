@@ -14,7 +14,6 @@ import pytest
 
 from tenfold.chaos.selftest.workloads.registry import workloads_with
 from tenfold.cluster import extensions
-from tenfold.cluster.extensions import Part
 from tenfold.cluster.local import forking, node_command
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tests.process.command import LIMIT_S, REPOSITORY, is_alive, wait_until
@@ -27,7 +26,7 @@ NOT_IN_A_NODE = (
     *SLOW_LIBRARIES,
     *("typer", "tenfold.client.client", "tenfold.chaos", "tenfold.bench"),
     *(
-        extensions.package(Part.PROTOCOL, name)
+        f"tenfold.extensions.{name}.protocols.{name}"
         for name in ("dynamodb", "edge", "elasticsearch", "gcs", "kafka", "kinesis", "s3", "sqs")
     ),
     "tenfold.extensions.memcached.protocols.memcached",
@@ -42,10 +41,8 @@ NOT_IN_A_NODE = (
 NOT_IN_A_SHORT_COMMAND = (
     *SLOW_LIBRARIES,
     *("grpc", "psutil", "structlog", "tenfold.node", "tenfold.chaos", "tenfold.bench"),
-    *(
-        extensions.package(Part.CLIENT, name)
-        for name in ("blob", "cache", "edge", "items", "lock", "queue", "search", "stream")
-    ),
+    *(f"tenfold.client.{name}" for name in ("blob", "cache", "lock", "queue", "stream")),
+    *map(extensions.module_name, extensions.extension_paths("client")),
 )
 """`ssl` is missing from both lists because asyncio imports it."""
 NOT_IN_THE_CORE = ("tenfold.extensions.explorer", "tenfold.extensions.postgres.engine")

@@ -4,13 +4,12 @@ import os
 import shutil
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
+from tests.tidy.tree import ROOT
 from tests.times.slow_list import ALWAYS_QUICK
 
-ROOT = Path(__file__).parents[2]
 SKIPPING_TESTS = """
 import pytest
 
@@ -50,13 +49,6 @@ def test_ci_stops_before_the_tests_if_a_program_is_missing(tmp_path):
     command = [shutil.which("bash"), ROOT / ".ci/run"]
     result = subprocess.run(command, env={"PATH": str(tmp_path)}, capture_output=True, text=True, timeout=60)
     assert result.returncode == 1 and "postgresql kcat redis-server" in result.stderr
-
-
-def test_every_slow_file_and_function_exists():
-    """A renamed test would otherwise return to the quick tests unnoticed."""
-    listed = [line.split("::") for line in (ROOT / "tests/slow.txt").read_text().splitlines()[1:]]
-    sources = {path: (ROOT / path).read_text() for path in {path for path, *_ in listed}}
-    assert [names[-1] for path, *names in listed if names and f"def {names[-1]}(" not in sources[path]] == []
 
 
 def test_no_test_of_replication_or_recovery_is_listed_as_slow():

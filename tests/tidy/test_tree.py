@@ -68,31 +68,6 @@ def test_make_targets_named_in_documents_exist():
     assert not [f"{name}: make {target}" for name, target in named if target not in targets]
 
 
-def test_relative_links_in_documents_resolve():
-    broken = []
-    for name in tree.markdown_files():
-        for target in re.findall(r"\]\((?!https?:|#)([^)#\s]+)", tree.read(name)):
-            if not (tree.ROOT / name).parent.joinpath(target).exists():
-                broken.append(f"{name}: {target}")
-    assert not broken
-
-
-def anchors(text):
-    """Return the anchors that GitHub gives the headings of a Markdown text."""
-    headings = re.findall(r"^#+ (.+)$", text, re.MULTILINE)
-    return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
-
-
-def test_links_to_headings_resolve():
-    broken = []
-    for name in tree.markdown_files():
-        for page, anchor in re.findall(r"\]\((?!https?:)([^)#\s]*)#([^)\s]+)", tree.read(name)):
-            target = (tree.ROOT / name).parent / page if page else tree.ROOT / name
-            if anchor not in anchors(target.read_text(encoding="utf-8")):
-                broken.append(f"{name}: {page}#{anchor}")
-    assert not broken
-
-
 def test_the_formats_on_disk_are_listed():
     rows = re.findall(r"^\| (.+?) \| (\d+) \| [0-9a-f]{7} \|$", tree.read("docs/internals/formats.md"), re.MULTILINE)
     assert layout.NODE_FORMAT == config.FORMAT

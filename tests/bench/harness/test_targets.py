@@ -179,12 +179,6 @@ def test_a_consumer_is_late_by_what_it_waits_after_the_acknowledgement():
     assert stream.compare_delivery([figures]).ratios == [25 / 5]
 
 
-async def test_the_stream_comparison_is_skipped_without_confluent_kafka(monkeypatch):
-    monkeypatch.setitem(sys.modules, "confluent_kafka", None)
-    comparisons = await stream.compare_with_nats(rounds=1, seconds=0.1)
-    assert ["confluent-kafka is not installed" in comparison.skip_reason for comparison in comparisons] == [True] * 4
-
-
 @pytest.mark.parametrize(
     ("delivery_error", "consumer_error", "message"),
     [("timed out", None, "not delivered: timed out"), (None, "unknown topic", "received an error: unknown topic")],

@@ -97,11 +97,6 @@ def test_every_guarantee_of_the_six_building_blocks_has_a_planted_bug():
     ] == []
 
 
-def test_workloads_of_one_service_run_its_probes_once():
-    probes = scenarios_by_workload(["s3", "blob"])
-    assert probes["blob"] and not probes["s3"] and scenarios_by_workload(["s3"])["s3"] == probes["blob"]
-
-
 def test_a_scenario_that_names_its_workloads_runs_only_beside_those():
     native = {scenario.name for scenario in set(scenarios_of(["redis"])) - set(scenarios_of(["jobs"]))}
     assert native == {"cache-retry-safe", "cache-load-current"}

@@ -13,7 +13,6 @@ from tenfold.chaos.selftest.verdict import guarantees_of
     [
         ("lock-renewed", "lock-failover", "undecided"),
         ("queue-durable", "queue-moved-once", "undecided"),
-        ("sqs-durable", "queue-moved-once", "undecided"),
         ("cache-durable", "redis-durable", "undecided"),
         ("queue-fault-transparent", "queue-sent-once", "undecided"),
         ("queue-durable", "queue-priority", "held"),

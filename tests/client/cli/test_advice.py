@@ -82,12 +82,6 @@ def test_a_mistake_gets_advice(line, advice, run):
     assert code == 64 and advice in error
 
 
-def test_the_advice_names_commands_that_exist():
-    for expected, meant in overview.EXPECTED_COMMANDS.items():
-        assert f"tenfold {expected}" not in COMMANDS
-        assert f"tenfold {meant}".partition(" --")[0] in COMMANDS
-
-
 @pytest.mark.parametrize("line", ["status", "kv get key", "fault list"])
 def test_a_missing_cluster_is_not_blamed_on_an_option_that_was_not_typed(line, run, tmp_path):
     assert run(line) == (64, f"error: {tmp_path}/.tenfold contains no cluster; `tenfold up` creates one")

@@ -1,27 +1,11 @@
 """Which cluster a command is for, and what it says if it needs local processes."""
 
-import socket
-
 import pytest
 
-from tests.process.command import tenfold
+from tests.client.cli import lookup_errors
+from tests.client.cli.lookup_errors import error_of
 
-
-@pytest.fixture(autouse=True)
-def remote_address(monkeypatch, tmp_path):
-    """TENFOLD_ADDRESS names a port of this test at which nothing listens."""
-    with socket.socket() as reserved:
-        reserved.bind(("127.0.0.1", 0))
-        address = "{}:{}".format(*reserved.getsockname())
-        monkeypatch.chdir(tmp_path)
-        monkeypatch.setenv("TENFOLD_ADDRESS", address)
-        yield address
-
-
-def error_of(*arguments):
-    result = tenfold(*arguments, may_start_nodes=False)
-    assert result.returncode != 0 and not result.stdout, result
-    return result.stderr.decode()
+remote_address = lookup_errors.remote_address
 
 
 @pytest.mark.parametrize(
@@ -43,7 +27,7 @@ def test_the_default_directory_is_not_rotated_in_place_of_the_remote_cluster():
     assert "--dir: is needed while TENFOLD_ADDRESS is set" in error_of("token", "--rotate")
 
 
-@pytest.mark.parametrize("arguments", [["status"], ["kv", "get", "key"], ["sql", "dump"]])
+@pytest.mark.parametrize("arguments", [["status"], ["kv", "get", "key"]])
 def test_the_directory_option_beats_the_address_even_with_its_default_value(arguments, remote_address):
     assert f"no node responds ({remote_address}" in error_of(*arguments)
     assert "contains no cluster" in error_of(*arguments, "--dir", ".tenfold")

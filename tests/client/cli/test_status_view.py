@@ -8,7 +8,6 @@ from tenfold.client.cli.cluster import status_view as view
 from tenfold.cluster.blobs.redundancy import UNRESTORABLE
 from tenfold.cluster.local.launcher import Condition
 from tenfold.cluster.local.local_cluster import NodeStatus
-from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.cluster.ring.shard_map import first_map
 from tenfold.cluster.telemetry.shards import ShardRates
 from tenfold.proto.gen import meta_pb2, node_pb2
@@ -171,17 +170,6 @@ def test_an_unreadable_object_is_not_said_to_have_reduced_redundancy():
         "1 object is unreadable without n3, n4",
     ]
     assert view.degraded_objects_document(statuses) == {"count": 6, "reasons": reasons, "unreadable": 4}
-
-
-def test_endpoints_are_listed_by_their_protocol_names():
-    settings = ProtocolSettings(["s3", "elasticsearch", "sql"])
-    lines = view.endpoints_text(settings, {"aws": "h:1"}, {"elastic": "no tantivy", "postgres": "no Postgres"})
-    assert lines[1:4] == [
-        "  h:1  s3",
-        "  elasticsearch is unavailable: no tantivy",
-        "  sql is unavailable: no Postgres",
-    ]
-    assert view.endpoints_text(None, {"kafka": "h:2"}, {})[1] == "  h:2  kafka"
 
 
 @pytest.mark.parametrize(

@@ -3,7 +3,6 @@
 import os
 import subprocess
 import sys
-from types import SimpleNamespace
 
 import boto3
 import pytest
@@ -11,43 +10,12 @@ from botocore.utils import get_environ_proxies
 from psycopg.pq import Conninfo
 
 from tenfold.client.testing.environment import ClientEnvironment, program_environment
-from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.cluster.remote.target import target_in_environment
 from tenfold.cluster.wire.core_settings import add_core_settings, without_core_settings
+from tests.client.testing import served_protocols
+from tests.client.testing.served_protocols import ENDPOINT, cluster_with
 
-ENDPOINT = "127.0.0.1:2"
-
-
-def cluster_with(protocol):
-    return SimpleNamespace(
-        directory=None,
-        addresses={"n1": "127.0.0.1:1"},
-        endpoints=lambda: ({protocol: ENDPOINT}, {}),
-        env=lambda: ProtocolSettings(secret="secret").variables(protocol, ENDPOINT),
-    )
-
-
-@pytest.fixture(autouse=True)
-def own_settings(tmp_path, monkeypatch):
-    (tmp_path / ".aws").mkdir()
-    (tmp_path / ".aws/config").write_text("[default]\nignore_configured_endpoint_urls = true\n")
-    keys = "aws_access_key_id = own\naws_secret_access_key = own\n"
-    (tmp_path / ".aws/credentials").write_text(f"[default]\n{keys}")
-    (tmp_path / ".boto").write_text(f"[Credentials]\n{keys}")
-    variables = {
-        "HOME": str(tmp_path),
-        "AWS_EC2_METADATA_DISABLED": "true",
-        "AWS_ENDPOINT_URL_S3": "http://own.invalid",
-        "AWS_SESSION_TOKEN": "own",
-        "HTTP_PROXY": "http://proxy.invalid",
-        "no_proxy": "intranet.invalid",
-        "PGHOSTADDR": "127.0.0.99",
-        "PGSSLMODE": "require",
-        "TENFOLD_ADDRESS": "own.invalid:7400",
-        "TENFOLD_TOKEN": "own",
-    }
-    for name, value in variables.items():
-        monkeypatch.setenv(name, value)
+own_settings = served_protocols.own_settings
 
 
 def test_clients_resolve_to_the_cluster_and_the_settings_come_back():
@@ -62,20 +30,6 @@ def test_clients_resolve_to_the_cluster_and_the_settings_come_back():
         assert (libpq[b"hostaddr"], libpq[b"sslmode"]) == (None, b"prefer")
         assert target_in_environment()[:2] == (["127.0.0.1:1"], "")
     assert os.environ == before
-
-
-@pytest.mark.parametrize(
-    ("protocol", "expected"),
-    [
-        ("postgres", [b"127.0.0.1", b"2", b"tenfold", b"secret", b"tenfold", b"disable"]),
-        ("redis", [b"postgres-is-not-served.tenfold.invalid"]),
-    ],
-)
-def test_libpq_never_falls_back_to_the_hosts_own_server(protocol, expected):
-    with ClientEnvironment(cluster_with(protocol)).applied():
-        libpq = {option.keyword: option.val for option in Conninfo.get_defaults()}
-    names = (b"host", b"port", b"user", b"password", b"dbname", b"sslmode")
-    assert [libpq[name] for name in names][: len(expected)] == expected
 
 
 def test_a_program_gets_the_users_grpc_settings_and_none_of_ours(monkeypatch):
@@ -103,15 +57,9 @@ def test_without_the_aws_services_an_sdk_has_neither_an_endpoint_nor_credentials
 @pytest.mark.parametrize(
     ("name", "value", "is_kept"),
     [
-        ("MONGODB_URI", "mongodb://own.invalid", False),
-        ("KAFKA_SASL_PASSWORD", "own", False),
-        ("AWS_S3_ENDPOINT", "own.invalid", False),
         ("CELERY_BROKER_URL", "redis://own.invalid", False),
         ("CELERY_BROKER_URL", f"redis://{ENDPOINT}/1;redis://own.invalid", False),
         ("CELERY_BROKER_URL", f"redis://user:secret@{ENDPOINT}/1", True),
-        ("CELERY_BROKER_URL", "sqs://", True),
-        ("AWS_MAX_ATTEMPTS", "2", True),
-        ("AWS_STORAGE_BUCKET_NAME", "media", True),
     ],
 )
 def test_only_variables_that_lead_elsewhere_are_hidden(monkeypatch, name, value, is_kept):

@@ -5,18 +5,13 @@ from itertools import combinations, product
 import pytest
 
 from tenfold import InvalidArgument, PermissionDenied
-from tenfold.cluster.access.credential import Credential
-from tenfold.cluster.access.grants import Right, check_credential_name, parse_grant, right_for
+from tenfold.cluster.access.grants import Right, check_credential_name, parse_grant
 from tenfold.cluster.access.keys import common_prefix, require_key
-
-
-def credential(*grants):
-    return Credential("app", "secret", map(parse_grant, grants))
+from tests.cluster.access.granted import credential
 
 
 def test_a_protocol_stands_for_its_service_and_a_prefix_may_have_colons():
     assert str(parse_grant("WRITE:Redis:app:sessions:")) == "write:cache:app:sessions:"
-    assert str(parse_grant("read:s3")) == "read:blob"
 
 
 @pytest.mark.parametrize(
@@ -25,7 +20,6 @@ def test_a_protocol_stands_for_its_service_and_a_prefix_may_have_colons():
         ("kv:read", "must be RIGHT:SERVICE"),
         ("read", "is not a service"),
         ("read:keys", "choose from kv"),
-        ("read:postgres", "its own roles"),
         ("read:kv:app/*", "not a pattern"),
         ("read:kv:a\nb", "printable"),
         ("read:kv:" + "a" * 1025, "at most 1024"),
@@ -71,23 +65,15 @@ def test_revoking_takes_all_rights_and_calls_the_remaining_listeners():
 @pytest.mark.parametrize(
     ("right", "key", "enough"),
     [
-        (Right.READ, b"{edge}/certificate/a", "admin:edge"),
-        (Right.WRITE, b"{edge}/route/a", "admin:edge"),
-        (Right.WRITE, b"{edge}/purge/a", "write:edge"),
-        (Right.WRITE, b"{edge}/port/1", "admin:all"),
         (Right.READ, b"{cache}/0", "read:cache:app"),
         (Right.WRITE, b"{cache}/0", "admin:all"),
-        (Right.WRITE, b"{search}/index", "admin:all"),
-        (Right.READ, b"{search-cursors}/a", "admin:all"),
-        (Right.WRITE, b"{search-templates}/a", "admin:all"),
         (Right.READ, b"{orders}/tenfold-states/a", "read:stream:orders"),
-        (Right.WRITE, b"{postgres}/state", "admin:all"),
     ],
 )
 def test_a_grant_on_keys_excludes_the_settings_of_other_services(right, key, enough):
     require_key(credential(enough), right, key)
     with pytest.raises(PermissionDenied):
-        require_key(credential("admin:kv", "read:edge", "admin:search"), right, key)
+        require_key(credential("admin:kv", "admin:queue"), right, key)
 
 
 def test_every_key_of_a_range_has_its_common_prefix():
@@ -110,15 +96,3 @@ def test_the_common_prefix_of_a_bounded_range_is_the_longest_one():
         longest = next(prefix for prefix in prefixes if all(key.startswith(prefix) for key in in_range))
         assert common_prefix(start, end) == longest, (start, end)
     assert common_prefix(b"a\xff", b"b") == b"a\xff"
-
-
-def test_the_right_of_an_operation_follows_from_the_catalogue():
-    rights = [right_for("sqs", name) for name in ("GetQueueUrl", "ReceiveMessage", "PurgeQueue", "Invented")]
-    assert rights == [Right.READ, Right.WRITE, Right.ADMIN, None]
-    assert [right_for("kafka", name) for name in ("OffsetCommit", "InitProducerId")] == [Right.READ, Right.WRITE]
-
-
-def test_only_a_prefix_of_graphs_ignores_letter_case():
-    credential = Credential("shop", "secret", [parse_grant("write:all:Shop")])
-    assert credential.allows(Right.WRITE, "graph", "shop")
-    assert not credential.allows(Right.WRITE, "kv", "shop")

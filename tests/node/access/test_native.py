@@ -1,52 +1,21 @@
 """The guard of the node port, given low-level requests that no client method would build."""
 
-import json
 import time
 
 import pytest
 
 from tenfold import Code, PermissionDenied
-from tenfold.cluster.access.credential import Credential
-from tenfold.cluster.access.grants import parse_grant
+from tenfold.cluster.access.grants import SERVICES
 from tenfold.node.access.machine_rights import check_watch
-from tenfold.node.access.native import NativeGuard
 from tenfold.proto.gen.blob_pb2 import BlobOp, BlobQuery
-from tenfold.proto.gen.items_pb2 import ItemOp, ItemQuery
 from tenfold.proto.gen.kv_pb2 import KvAnswer, KvCommand, KvOp, KvQuery
 from tenfold.proto.gen.lock_pb2 import LockCommand, LockQuery
-from tenfold.proto.gen.node_pb2 import OPEN_SESSION, QUERY, CallReply, CallRequest, SubReply, SubRequest, WatchRequest
+from tenfold.proto.gen.node_pb2 import OPEN_SESSION, QUERY, SubReply, SubRequest, WatchRequest
 from tenfold.proto.gen.queue_pb2 import QueueOp, QueueQuery, QueueSettings
 from tenfold.proto.gen.stream_group_pb2 import GroupOp
 from tenfold.proto.gen.stream_pb2 import StreamCommand, StreamOp, StreamQuery
-from tenfold.proto.gen.txn_pb2 import Txn, TxnCommand, TxnOp, TxnQuery
-
-TABLE_IDS = {"mine": "aa", "other": "bb"}
-
-
-def credential(*grants, session_key=b"key"):
-    return Credential("app", "secret", map(parse_grant, grants), session_key)
-
-
-def command(service, message, **fields):
-    return SubRequest(capability=service, body=message.SerializeToString(), **fields)
-
-
-def query(service, message):
-    return command(service, message, mode=QUERY)
-
-
-def store_op(store, message, key="key", **fields):
-    op = TxnOp(layer=store, key=key.encode(), body=message.SerializeToString())
-    return command("txn", TxnCommand(ops=[Txn(ops=[op], **fields)]))
-
-
-def store_query(store, message, key="key"):
-    return query("txn", TxnQuery(op=TxnOp(layer=store, key=key.encode(), body=message.SerializeToString())))
-
-
-def describe_table(name, table_id):
-    document = json.dumps({"TableName": name, "TableId": table_id}).encode()
-    return store_op("items", ItemOp(table="#tables", document=document), name)
+from tenfold.proto.gen.txn_pb2 import Txn, TxnCommand, TxnQuery
+from tests.node.access.native_requests import command, credential, query, send, store_op, store_query
 
 
 def blob_op(kind, *, clock_offset_s=0, **fields):
@@ -55,22 +24,6 @@ def blob_op(kind, *, clock_offset_s=0, **fields):
 
 def put(name):
     return KvCommand(ops=[KvOp(key=name.encode())])
-
-
-async def send(sender, *subs, reply=None):
-    """Return the requests that reach the shards, and the replies."""
-    served = []
-
-    async def serve(request):
-        served.extend(request.requests)
-        return CallReply(replies=[reply or SubReply() for _ in request.requests])
-
-    async def read_tables():
-        return [(table_id, name) for name, table_id in TABLE_IDS.items()]
-
-    guard = NativeGuard()
-    guard.names["items"].read = read_tables
-    return served, (await guard.call(sender, CallRequest(requests=subs), serve)).replies
 
 
 REQUESTS = {
@@ -96,15 +49,6 @@ REQUESTS = {
     "notify a queue": lambda name: store_op("blob", BlobOp(bucket="mine", settings={"notices": [{"queue": name}]})),
     "notify a topic": lambda name: store_op("blob", BlobOp(bucket="mine", settings={"notices": [{"topic": name}]})),
     "list objects": lambda name: store_query("blob", BlobQuery(kind=BlobQuery.LIST, bucket=name)),
-    "put an item": lambda name: store_op("items", ItemOp(table=TABLE_IDS[name])),
-    "forged index": lambda name: store_op("items", ItemOp(table="aa", indexes=[{"table": TABLE_IDS[name]}])),
-    "forged stream": lambda name: store_op(
-        "items", ItemOp(kind=ItemOp.SET, table="aa", settings={"stream": f"{TABLE_IDS[name]}/1"})
-    ),
-    "read an index": lambda name: store_query("items", ItemQuery(table=f"{TABLE_IDS[name]}/index")),
-    "read a description": lambda name: store_query("items", ItemQuery(table="#tables"), name),
-    "create a table": lambda name: describe_table(name, "cc"),
-    "claim an id": lambda name: describe_table("mine2", TABLE_IDS[name]),
     "append": lambda name: command("stream", StreamCommand(ops=[StreamOp(topic=name)])),
     "read a topic": lambda name: query("stream", StreamQuery(topic=name)),
     "read offsets": lambda name: query("stream", StreamQuery(kind=StreamQuery.OFFSETS, topic="mine", name=name)),
@@ -142,7 +86,7 @@ async def test_reading_everything_allows_no_change():
 
 
 async def test_what_concerns_all_services_needs_an_administrator_of_the_cluster():
-    services = [f"admin:{name}" for name in ("kv", "lock", "queue", "stream", "blob", "items", "cache", "search")]
+    services = [f"admin:{name}" for name in SERVICES]
     served, _ = await send(
         credential(*services),
         store_query("access", KvQuery()),
@@ -162,24 +106,6 @@ async def test_what_concerns_all_services_needs_an_administrator_of_the_cluster(
     assert served == []
 
 
-async def test_a_writer_of_all_items_cannot_change_a_description():
-    served, _ = await send(
-        credential("write:items"), store_op("items", ItemOp(table="aa", indexes=[{"table": "#tables"}]))
-    )
-    assert served == []
-
-
-async def test_grants_on_items_do_not_reach_the_tables_of_cassandra():
-    for request in (
-        store_op("items", ItemOp(kind=ItemOp.MUTATE, table="#cql.aa")),
-        store_op("items", ItemOp(table="aa", indexes=[{"table": "#cql.aa"}])),
-        store_query("items", ItemQuery(kind=ItemQuery.SLICE, table="#cql.aa")),
-        store_query("items", ItemQuery(table="#cql")),
-    ):
-        served, _ = await send(credential("admin:items"), request)
-        assert served == []
-
-
 async def test_a_shard_gets_only_the_key_that_was_checked():
     """Protobuf keeps the last of two values for a field, but the fast decoder of puts would see both."""
     two_keys = KvOp(key=b"other").SerializeToString() + KvOp(key=b"mine").SerializeToString()
@@ -188,7 +114,7 @@ async def test_a_shard_gets_only_the_key_that_was_checked():
 
 
 async def test_a_scan_of_all_keys_leaves_out_settings():
-    page = KvAnswer(items=[{"key": b"a"}, {"key": b"{edge}/certificate/a"}], count=2)
+    page = KvAnswer(items=[{"key": b"a"}, {"key": b"{cache}/0"}], count=2)
     scan = query("kv", KvQuery(scan={}))
     _, (reply,) = await send(credential("read:kv"), scan, reply=SubReply(body=page.SerializeToString()))
     assert KvAnswer.FromString(reply.body) == KvAnswer(items=[{"key": b"a"}], count=1)

@@ -1,16 +1,11 @@
 """The rules that decide which replica is copied, whether a copy is complete, and where a restored cluster continues."""
 
-import io
-import tarfile
-
 import pytest
 
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.local.shard_survey import ShardSurvey, SurvivingReplica
 from tenfold.cluster.raft.configuration import Configuration
 from tenfold.cluster.topology import parse_topology
-from tenfold.extensions.postgres.engine import backup as postgres
-from tenfold.extensions.postgres.engine.election import majority
 from tenfold.node.backup.file_format import Manifest
 from tenfold.node.backup.freeze import find_current_leader
 from tenfold.node.backup.restore import NewSize, plan_cluster
@@ -79,26 +74,6 @@ def test_a_quarantined_replica_does_not_count_towards_a_majority():
 def test_a_quarantined_replica_that_is_up_to_date_does_not_hide_a_majority():
     quarantined = SurvivingReplica("n1", 1, 1, 3, 90, Configuration(voters=()), intact=False)
     assert ShardSurvey(1, [quarantined, survivor(2, 3, 90), survivor(3, 3, 90)]).has_majority
-
-
-@pytest.mark.parametrize("copies", [2, 3, 4])
-def test_the_first_postgres_election_needs_every_surviving_copy(copies):
-    nodes = ["n1", "n2", "n3", "n4", "n5"]
-    voters = postgres.choose_voters(nodes, copies)
-    assert [voter for voter in voters if voter in nodes] == nodes[:copies]
-    assert majority(voters) == copies
-
-
-@pytest.mark.parametrize(("name", "kind"), [("../escaped", tarfile.REGTYPE), ("link", tarfile.SYMTYPE)])
-def test_a_postgres_archive_cannot_write_outside_its_data_directory(tmp_path, name, kind):
-    content = io.BytesIO()
-    with tarfile.open(mode="w", fileobj=content) as archive:
-        member = tarfile.TarInfo(name)
-        member.type = kind
-        archive.addfile(member, io.BytesIO())
-    with pytest.raises(TenfoldError, match="unsafe Postgres file"):
-        postgres.unpack(iter([content.getvalue()]), tmp_path)
-    assert sorted(path.name for path in tmp_path.rglob("*")) == ["data", "postgres"]
 
 
 @pytest.mark.parametrize(

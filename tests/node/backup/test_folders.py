@@ -1,7 +1,7 @@
 """What a restore writes into a node's folder, and what a recovery reads from it."""
 
 import os
-from contextlib import closing, contextmanager
+from contextlib import closing
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -14,62 +14,32 @@ from tenfold.cluster.local.layout import STAGING, Layout
 from tenfold.cluster.raft.messages import Entry, HardState
 from tenfold.cluster.types import EntryKind
 from tenfold.node.backup.create import create_backup, describe_cluster
-from tenfold.node.backup.file_format import Manifest, ShardHeading, read_backup, write_backup
+from tenfold.node.backup.file_format import read_backup, write_backup
 from tenfold.node.backup.installation import replace_cluster
 from tenfold.node.backup.recover import recover_cluster
-from tenfold.node.backup.restore import NewSize, restore_backup
-from tenfold.node.backup.survivors import open_stopped_node
-from tenfold.node.engines.database.connection import Connection
-from tenfold.node.engines.database.pages import HEADER, HEADER_KEY, AppliedPages, PageStore
 from tenfold.node.engines.stream import transactions
-from tenfold.node.engines.two_phase_commit.participant import Participant
 from tenfold.node.replication.state_machine.interface import Stamp
 from tenfold.node.storage.disk import RealDisk, boot_id
-from tenfold.node.storage.identity import Identity
 from tenfold.node.storage.log import Log, ShardRound
-from tenfold.node.storage.rocks_state import STATE_DIRECTORY, RocksState
-from tenfold.node.storage.snapshot import PAIR
-from tenfold.node.storage.view import ShardState, StateBatch
+from tenfold.node.storage.rocks_state import STATE_DIRECTORY
 from tenfold.proto.gen.entry_pb2 import EntryPayload, Request
 from tenfold.proto.gen.kv_pb2 import KvCommand, KvOp
 from tenfold.proto.gen.meta_pb2 import ShardMap
-from tenfold.proto.gen.stream_pb2 import StreamOp, StreamTransaction
+from tenfold.proto.gen.stream_pb2 import StreamOp
+from tests.node.backup import restored_cluster
+from tests.node.backup.restored_cluster import (
+    APPLIED_INDEX,
+    LOST_COUNT,
+    MANIFEST,
+    cluster_id,
+    read_last_numbers,
+    shard_state,
+    stopped_node,
+)
 from tests.node.backup.sample import ignore_progress
 from tests.refused import refused
 
-MANIFEST = Manifest(1, "00" * 16, 1, 1, [""], None, 1, None, used_protocols=["edge"])
-APPLIED_INDEX = 7
-LOST_COUNT = 1_000_000
-"""How many numbers of any kind the original may have issued after the backup."""
-TRANSACTION_ROW = (b"stream/iwriter", StreamTransaction(producer=1, number=3).SerializeToString())
-
-
-@pytest.fixture
-async def restored(tmp_path):
-    """A restored cluster of one node and one shard, which has never run."""
-    key, value = TRANSACTION_ROW
-    with write_backup(tmp_path / "backup", MANIFEST) as writer, writer.section(ShardHeading(1, APPLIED_INDEX, 2, 900)):
-        writer.write(PAIR.pack(len(key), len(value)) + key + value)
-    layout = Layout(tmp_path / "cluster")
-    await restore_backup(tmp_path / "backup", layout, NewSize(), report=lambda *progress: None)
-    return layout
-
-
-def cluster_id(layout):
-    return bytes.fromhex(layout.read().cluster_id)
-
-
-def stopped_node(layout):
-    return open_stopped_node(layout.node_directory("n1"), cluster_id(layout), "n1")
-
-
-@contextmanager
-def shard_state(layout):
-    with stopped_node(layout) as node:
-        (replica,) = node.replicas()
-    directory = layout.node_directory("n1") / STATE_DIRECTORY
-    with closing(RocksState(directory, Identity(cluster_id(layout), "n1"))) as engine:
-        yield ShardState(engine, 1, StateBatch(), replica.replica)
+restored = restored_cluster.restored
 
 
 async def test_the_log_continues_far_ahead(restored):
@@ -79,7 +49,7 @@ async def test_the_log_continues_far_ahead(restored):
 
 
 async def test_the_protocols_that_were_in_use_start_without_a_client(restored):
-    assert describe_cluster(restored, ShardMap()).used_protocols == ["edge"]
+    assert describe_cluster(restored, ShardMap()).used_protocols == ["redis"]
 
 
 async def test_kafka_producer_ids_and_decision_numbers_are_not_issued_again(restored):
@@ -99,13 +69,9 @@ async def test_no_producer_of_the_original_can_end_a_new_kafka_transaction(resto
             assert transactions.decide_transaction(StreamOp(name="writer", producer=1, epoch=epoch), stamp, view).error
 
 
-async def test_the_numbers_of_commits_deliveries_and_search_indexes_are_not_issued_again(restored):
-    with shard_state(restored) as state:
-        view = state.view("txn")
-        _, last_commit = HEADER.unpack(view.get(HEADER_KEY))
-        with closing(Connection(Participant, PageStore(AppliedPages(view)), None, None)) as connection:
-            last_numbers = dict(connection.sqlite.execute("SELECT name, seq FROM sqlite_sequence"))
-    assert min(last_commit, last_numbers["outbox"], last_numbers["doc"]) > LOST_COUNT
+async def test_the_numbers_of_commits_and_deliveries_are_not_issued_again(restored):
+    last_commit, last_numbers = read_last_numbers(restored)
+    assert min(last_commit, last_numbers["outbox"]) > LOST_COUNT
 
 
 @pytest.mark.parametrize("log_state", ["intact", "cut short", "cut short and released"])

@@ -7,7 +7,6 @@ from pathlib import Path
 from tenfold import compose
 from tenfold.client.cli.output import run_app
 from tenfold.cluster.cgroups import Memory
-from tenfold.extensions.postgres.engine import programs
 from tenfold.node.doctor import checks as doctor
 
 
@@ -50,15 +49,6 @@ def test_a_declared_package_that_is_not_installed_is_named(monkeypatch):
     assert doctor._check_packages() == (doctor.FAIL, "lost-one is not installed")
     state, detail = doctor._check_example_clients()
     assert state == doctor.ABSENT and detail.endswith("for lost-client")
-
-
-def test_postgres_is_optional_and_is_found_as_a_node_finds_it(monkeypatch, tmp_path):
-    monkeypatch.setenv("PATH", str(tmp_path))
-    monkeypatch.setattr(programs, "PACKAGE_FOLDERS", ())
-    state, detail = doctor._check_programs("postgres", tmp_path)
-    assert state == doctor.ABSENT and "apt install postgresql" in detail
-    monkeypatch.setattr(programs, "find", lambda _: programs.Programs(Path("/opt/pg"), 17))
-    assert doctor._check_programs("postgres", tmp_path) == (doctor.OK, "version 17 in /opt/pg")
 
 
 def test_a_standard_port_in_use_is_named(monkeypatch):

@@ -14,7 +14,7 @@ from tenfold.node.faults.table import FaultTable, Request
 from tests.waiting import until
 
 ADDRESSES = {node: node for node in ("n1", "n2", "n3")}
-SEND = Request("sqs", "SendMessage", ["orders"], is_write=True)
+SEND = Request("native", "queue.send", ["orders"], is_write=True)
 
 
 class Nodes:
@@ -67,9 +67,9 @@ async def nodes():
 
 
 async def test_first_and_skip_are_exact_for_concurrent_requests_at_all_nodes(nodes):
-    async with nodes.faults.error("sqs", skip=2, first=2):
+    async with nodes.faults.error("native", skip=2, first=2):
         assert await nodes.send("n3", "n2", "n1", "n3", "n2", "n1") == "..xx.."
-    async with nodes.faults.error("sqs", first=7) as fault:
+    async with nodes.faults.error("native", first=7) as fault:
         outcomes = await asyncio.gather(*(nodes.send(node) for node in [*ADDRESSES] * 10))
         assert outcomes.count("x") == (await nodes.faults.list())[0].hits == 7
     assert [hit.resource for hit in await fault.hits()] == ["orders"] * 7
@@ -78,13 +78,13 @@ async def test_first_and_skip_are_exact_for_concurrent_requests_at_all_nodes(nod
 async def test_a_seed_chooses_the_same_requests_whichever_nodes_get_them(nodes):
     patterns = []
     for seed, order in ((1, ["n1"] * 30), (1, ["n3", "n2", "n1"] * 10), (2, ["n1"] * 30)):
-        async with nodes.faults.error("sqs", rate=0.5, seed=seed):
+        async with nodes.faults.error("native", rate=0.5, seed=seed):
             patterns.append(await nodes.send(*order))
     assert patterns[0] == patterns[1] != patterns[2]
 
 
 async def test_the_count_and_the_hits_survive_the_node_that_counts(nodes):
-    fault = await nodes.faults.error("sqs", first=3)
+    fault = await nodes.faults.error("native", first=3)
     assert await nodes.send("n1", "n1") == "xx"
     await until(lambda: nodes.tables["n2"].entries[fault.id].granted == 2)
     nodes.away.add("n1")
@@ -114,7 +114,7 @@ async def test_a_starting_node_has_the_rules_of_its_own_cluster_only(nodes):
 
 
 async def test_a_rule_expires_on_every_node(nodes):
-    await nodes.faults.error("sqs", duration="20ms")
+    await nodes.faults.error("native", duration="20ms")
     await until(lambda: not any(table.has_endpoint_rules for table in nodes.tables.values()))
     assert await nodes.faults.list() == []
 
@@ -134,7 +134,7 @@ async def test_nothing_changes_if_a_node_is_of_an_older_release_or_an_id_is_reus
     ("pattern", "hit"), {"orders": "x", "order": ".", "or*": "x", "*d*s": "x", "orde*ders": ".", "o?ders": "."}.items()
 )
 async def test_a_resource_matches_exactly_or_by_stars(nodes, pattern, hit):
-    async with nodes.faults.error("sqs", resource=pattern):
+    async with nodes.faults.error("native", resource=pattern):
         assert await nodes.send("n1") == hit
 
 

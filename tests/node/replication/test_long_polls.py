@@ -7,16 +7,11 @@ import pytest
 
 from tenfold.client.core.long_poll import poll_leader
 from tenfold.cluster.formats.record_batches import pack, split
-from tenfold.proto.gen.search_pb2 import SearchQuery
 from tenfold.proto.gen.stream_pb2 import StreamAnswer, StreamOp, StreamQuery
-from tenfold.proto.gen.txn_pb2 import TxnAnswer
 from tests.node.cluster_world import FAST, ClusterWorld
+from tests.node.replication.single_node import now
 
 pytestmark = pytest.mark.virtual_time
-
-
-def now():
-    return asyncio.get_running_loop().time()
 
 
 async def start_receivers(world, client, count=1, **options):
@@ -110,23 +105,6 @@ async def test_polls_leave_call_slots_for_other_requests():
         assert {task.body for task in await asyncio.gather(*receivers)} == {b"%d" % number for number in range(8)}
         assert now() - began < 3 and waiting_polls(world) == 0
         assert await client.queue.receive("q", wait=0.1) is None
-
-
-async def test_a_search_that_waits_for_its_index_blocks_no_other(world, client):
-    refreshed = asyncio.get_running_loop().create_future()
-
-    def query_hook(query):
-        return refreshed if SearchQuery.FromString(query.op.body).kind == SearchQuery.SEEN else None
-
-    for node in world.nodes.values():
-        node.shards.replicas[1].applier.machines["txn"].query_hook = query_hook
-    blocked_search = asyncio.create_task(client.search.ask(1, kind=SearchQuery.SEEN))
-    await world.advance_time(0.5)
-    began = now()
-    assert await client.search.ask(1, kind=SearchQuery.GET, ids=["a"]) == [None]
-    assert now() - began < 0.05
-    refreshed.set_result(TxnAnswer(body=b"[]"))
-    assert await blocked_search == []
 
 
 async def run_stream_op(client, kind=StreamOp.APPEND, **fields):

@@ -12,26 +12,8 @@ from tenfold.chaos.selftest.service import scenarios_of
 from tenfold.chaos.selftest.verdict import check_history
 from tenfold.cluster.formats.record_batches import partition_name
 from tenfold.cluster.ring.ring import shard_of
-from tests.chaos.selftest.checkers.fault_stories import SECOND_NS, history_with_faults, in_seconds
-
-ONE_REPLICA = {"shards": 2, "replicas": {"0": ["n1"], "1": ["n2"], "2": ["n3"]}}
-
-
-def placed(operations, story, workload="kv", cluster=ONE_REPLICA):
-    history = history_with_faults(in_seconds(operations), story, loads=[workload])
-    history.header.cluster.update(cluster)
-    return history
-
-
-def results(history):
-    return {row.name: row.result for row in check_history(history, Path()).guarantees}
-
-
-def put_and_get():
-    return [
-        Operation(1, "put", "a", "ok", 1, 2, 0, 0, value="1", version=1, shard=1),
-        Operation(1, "get", "a", "ok", 20, 21, 0, 0, value="1", version=1, shard=1, final=True),
-    ]
+from tests.chaos.selftest.checkers.fault_stories import SECOND_NS
+from tests.chaos.selftest.checkers.placed_histories import placed, put_and_get, results
 
 
 def one_delivery(lane, shard):
@@ -44,12 +26,11 @@ def one_delivery(lane, shard):
     ]
 
 
-@pytest.mark.parametrize("workload", ["kv", "blob", "redis", "items"])
+@pytest.mark.parametrize("workload", ["kv", "blob", "redis"])
 @pytest.mark.parametrize(("node", "result"), [("n1", "not-exercised"), ("n2", "held"), ("n3", "not-exercised")])
 def test_a_register_needs_a_fault_of_its_own_shard(workload, node, result):
     rows = results(placed(put_and_get(), f"5-6 kill {node}", workload))
     assert next(row for name, row in rows.items() if name.endswith("-durable")) == result
-    assert rows.get("items-linearizable", result) == result  # The core services leave that to a probe.
 
 
 @pytest.mark.parametrize(("workload", "result"), [("kv", "not-exercised"), ("blob", "held")])

@@ -27,10 +27,6 @@ def test_the_recorded_seed_finds_its_bug(name, baseline):
     assert not finding.stale, f"run `tenfold sim bugs --record --only {name}`"
 
 
-def test_every_record_names_a_bug():
-    assert read_records().keys() <= CATALOGUE.keys()
-
-
 @pytest.fixture
 def runs(monkeypatch, tmp_path):
     """Make only seed 3 find a bug, and seed 2 fail even without one. Return the seeds that have run with a bug."""

@@ -21,14 +21,3 @@ def test_commit_and_outbox_numbers_continue_above_the_floor(floors):
     database.enqueue_outbox(TxnOp())
     assert database.sql("SELECT number FROM outbox").fetchall() == [(floors[-1] + 1,)]
     assert applied.last_commit > floors[-1]
-
-
-def test_search_sequence_numbers_jump_even_if_a_bulk_load_has_overtaken_the_floor():
-    def last_number_after(*floors):
-        view = ShardState(MemoryState(), 1, StateBatch(), replica=1).view("txn")
-        for floor in floors:
-            advance_counters(view, Participant, floor, shard_ms=0, clock_ms=floor)
-        return connect(PageStore(AppliedPages(view))).execute("SELECT seq FROM sqlite_sequence WHERE name='doc'").get
-
-    first, second = (last_number_after(10**12, floor) for floor in (10**9, 10**9 + 10**6))
-    assert first != second and min(first, second) > last_number_after(10**12) + 10**6

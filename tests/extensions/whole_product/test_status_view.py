@@ -1,0 +1,15 @@
+"""How `status` lists the endpoints of the extensions."""
+
+from tenfold.client.cli.cluster import status_view as view
+from tenfold.cluster.protocols import ProtocolSettings
+
+
+def test_endpoints_are_listed_by_their_protocol_names():
+    settings = ProtocolSettings(["s3", "elasticsearch", "sql"])
+    lines = view.endpoints_text(settings, {"aws": "h:1"}, {"elastic": "no tantivy", "postgres": "no Postgres"})
+    assert lines[1:4] == [
+        "  h:1  s3",
+        "  elasticsearch is unavailable: no tantivy",
+        "  sql is unavailable: no Postgres",
+    ]
+    assert view.endpoints_text(None, {"kafka": "h:2"}, {})[1] == "  h:2  kafka"
