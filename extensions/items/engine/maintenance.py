@@ -20,6 +20,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Sequence
+from contextlib import suppress
 
 from tenfold.client.client import Client
 from tenfold.cluster.errors import Code, TenfoldError
@@ -90,6 +91,21 @@ async def apply_pending_changes(client: Client, name: str) -> None:
         await _update_shards(client, description)
         # If another client has changed the description meanwhile, this does nothing and the loop reads the new one.
         await replace_description(client, description, _completed_description(description))
+
+
+async def start_pending_changes(client: Client, name: str, wait_s: float) -> None:
+    """Apply a table's unfinished changes in the background, and wait for that for at most `wait_s`.
+
+    A failed request is not raised or reported, because the leader of the description's shard then takes over.
+    """
+
+    async def apply() -> None:
+        with suppress(TimeoutError, TenfoldError):
+            await apply_pending_changes(client, name)
+
+    with suppress(TimeoutError):
+        async with asyncio.timeout(wait_s):
+            await asyncio.shield(client.txn.tasks(apply(), "settle table"))
 
 
 async def _update_shards(client: Client, description: Json) -> None:

@@ -16,7 +16,6 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
 
 from tenfold.client.client import Client
 from tenfold.cluster.errors import TenfoldError
@@ -37,7 +36,7 @@ from tenfold.extensions.dynamodb.protocols.dynamodb.errors import DynamoDbError,
 from tenfold.extensions.dynamodb.protocols.dynamodb.validation import name_in_arn, page_of_names, table_name
 from tenfold.extensions.items import client as items
 from tenfold.extensions.items.client.schema import GLOBAL_INDEXES, TABLES, Schema, has_multi_attribute_key
-from tenfold.extensions.items.engine.maintenance import apply_pending_changes, replace_description
+from tenfold.extensions.items.engine.maintenance import replace_description, start_pending_changes
 from tenfold.node.faults.hook import RequestHook
 from tenfold.proto.gen.items_pb2 import ItemAnswer, ItemQuery
 from tenfold.proto.gen.txn_pb2 import TxnOp
@@ -125,9 +124,7 @@ class TableOperations(JsonService):
         This waits for at most `CHANGE_WAIT_S`, after which the work continues in the background. A failure of that work
         is not raised. In both cases the description may still show the change as pending.
         """
-        with suppress(TimeoutError, TenfoldError):  # After a failure, the leader of the description's shard takes over.
-            async with asyncio.timeout(CHANGE_WAIT_S):
-                await asyncio.shield(self._txn.tasks(apply_pending_changes(self._client, name), "settle table"))
+        await start_pending_changes(self._client, name, CHANGE_WAIT_S)
         return await self.fetch_description(name)
 
     async def _measure_sizes(self, description: Json) -> TableSizes:

@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import AsyncIterator
-from contextlib import suppress
 
 from tenfold.client.client import Client
 from tenfold.cluster.errors import Code, TenfoldError
@@ -18,7 +17,7 @@ from tenfold.cluster.formats.dynamodb_values import comparable_content, decode_v
 from tenfold.extensions.items import client as items
 from tenfold.extensions.items.client.schema import TABLES, Schema
 from tenfold.extensions.items.client.stream_settings import has_index_stream, with_index_stream, without_stream
-from tenfold.extensions.items.engine.maintenance import apply_pending_changes, latest_stream_name, replace_description
+from tenfold.extensions.items.engine.maintenance import latest_stream_name, replace_description, start_pending_changes
 from tenfold.extensions.search.engine.messages import Json, JsonObject
 from tenfold.extensions.search.engine.sources.base import Change, Source, SourceMissing, id_from_key
 from tenfold.proto.gen.items_pb2 import ItemAnswer, ItemQuery
@@ -145,10 +144,7 @@ class TableSource(Source):
         if not await replace_description(self._client, description, updated):
             return
         self._items.schema_cache.forget(self._table)
-        with suppress(TimeoutError, TenfoldError):  # then the leader of the table's shard completes the change
-            async with asyncio.timeout(SETTLE_S):
-                settling = self._client.txn.tasks(apply_pending_changes(self._client, self._table), "settle table")
-                await asyncio.shield(settling)
+        await start_pending_changes(self._client, self._table, SETTLE_S)
 
 
 def _item_id(schema: Schema, item: JsonObject) -> str:

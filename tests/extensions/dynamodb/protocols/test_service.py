@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.formats.dynamodb_values import encode_key
 from tenfold.extensions.aws.protocols.aws.errors import AwsError
 from tenfold.extensions.aws.protocols.aws.operations import AwsCall
@@ -136,14 +136,19 @@ async def test_a_recreated_table_is_usable_on_every_node(cluster):
 async def test_the_shard_leader_completes_a_table_change_after_its_node_died(cluster, monkeypatch):
     async def crash(client, name):
         """Stop before any shard has been changed."""
+        raise TenfoldError(Code.UNAVAILABLE, "no leader found")
 
     await cluster.call("CreateTable", **TABLE)
     names = [f"item {number}" for number in range(9)]  # over all shards
     for name in names:
         await cluster.put(name, state={"S": "open"})
-    monkeypatch.setattr("tenfold.extensions.dynamodb.protocols.dynamodb.tables.apply_pending_changes", crash)
-    await cluster.call("UpdateTable", **INDEXED, invocation="one")
-    description = (await cluster.call("UpdateTable", **INDEXED, invocation="one"))["TableDescription"]  # a retry
+    reported = []
+    with monkeypatch.context() as patch:
+        patch.setattr("tenfold.extensions.items.engine.maintenance.apply_pending_changes", crash)
+        patch.setattr(asyncio.get_running_loop(), "call_exception_handler", reported.append)
+        await cluster.call("UpdateTable", **INDEXED, invocation="one")
+        description = (await cluster.call("UpdateTable", **INDEXED, invocation="one"))["TableDescription"]  # a retry
+    assert not reported, "an outage is no unexpected exception"
     assert (description["TableStatus"], description["GlobalSecondaryIndexes"][0]["IndexStatus"]) == (
         "UPDATING",
         "CREATING",
