@@ -115,7 +115,7 @@ class Limits:
     frame_bytes_max: int = limit(4 * MIB, 4 * KIB, 64 * KIB)
     peer_queue_bytes_max: int = limit(32 * MIB, 16 * KIB, 256 * KIB)
     snapshot_chunk_bytes: int = limit(256 * KIB, 256, 4 * KIB)
-    snapshots_sending_max: int = limit(2, 1, 2)  # per node
+    snapshots_sending_max: int = limit(2, 1, 2)  # per node, besides two spare slots for urgent snapshots
     snapshot_bytes_per_s: int = limit(512 * MIB, 16 * KIB, 32 * MIB)  # the most that one node's snapshots send together
     snapshot_idle_ms: int = limit(20_000, 500, 20_000)  # a transfer fails after this long without a chunk or a reply
     snapshot_resume_ms: int = limit(30_000, 1000, 30_000)  # how long an interrupted transfer can be resumed

@@ -49,7 +49,7 @@ async def test_the_node_needs_no_second_snapshot_and_keeps_later_writes(world):
     snapshot_index = world.tap.headers[0].message.index
     node = await world.restart(world.lagging_node)
     assert first_replica(node).core.log.base_index == snapshot_index
-    await world.until(lambda: world.sender.snapshots._unfinished == 0, "the transfer ends")
+    await world.until(lambda: world.sender.snapshots._slots.unfinished == 0, "the transfer ends")
 
     await world.crash(world.leader_replica.node_of[world.other])  # The repaired replica is needed for a majority.
     assert (await world.put(b"later", b"kept")).code == 0

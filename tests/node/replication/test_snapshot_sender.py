@@ -9,8 +9,10 @@ import pytest
 from tenfold.cluster.errors import Code
 from tenfold.cluster.ports import ChannelBroken, StorageFailed
 from tenfold.cluster.raft.messages import Message, MessageKind
+from tenfold.cluster.types import META_SHARD
 from tenfold.node.storage.snapshot import SnapshotSource
 from tenfold.node.storage.view import SnapshotSink
+from tenfold.proto.gen.meta_pb2 import SetRebalancing
 from tests.node.cluster_world import ClusterWorld, first_replica
 from tests.node.replication.snapshot_world import (
     SHORT_LOGS,
@@ -80,7 +82,7 @@ async def test_dropping_the_follower_from_the_map_only_ends_its_transfer(world):
     snapshots.send = send_and_drop
     await world.start(world.lagging_node)
     await begun.wait()
-    await world.until(lambda: snapshots._unfinished == snapshots._active == 0, "given up")
+    await world.until(lambda: snapshots._slots.unfinished == snapshots._slots.active == 0, "given up")
     assert not world.sender.stopped.done() and (await world.put(b"k0", b"last")).code == 0
 
 
@@ -106,7 +108,7 @@ async def test_a_later_request_replaces_an_earlier_transfer():
         snapshots = world.sender.snapshots
         snapshots.send(world.leader_replica, snapshot_request(world))
         await world.installed(node)
-        await world.until(lambda: snapshots._unfinished == 0, "both are over")
+        await world.until(lambda: snapshots._slots.unfinished == 0, "both are over")
         assert len({header.id for header in world.tap.headers}) == len(world.tap.headers) == 2
         assert snapshots.sent == 1 and not snapshots._requests
 
@@ -194,12 +196,35 @@ async def test_a_transfer_without_progress_is_given_up_and_requested_again(monke
 
 
 async def test_a_request_that_finds_no_free_slot_is_repeated(world):
-    world.sender.snapshots._active = world.limits.snapshots_sending_max
+    world.sender.snapshots._slots.active = world.limits.snapshots_sending_max
     node = await world.start_lagging_node()
     await world.advance_time(1)
     assert not world.frozen.total
-    world.sender.snapshots._active = 0
+    world.sender.snapshots._slots.active = 0
     await world.installed(node)
+
+
+async def test_a_snapshot_without_which_the_shard_has_no_majority_waits_for_no_other(world):
+    world.sender.snapshots._slots.active = world.limits.snapshots_sending_max
+    node = await world.start_lagging_node()
+    await world.crash(world.leader_replica.node_of[world.other], keep=True)
+    await world.installed(node)
+    assert (await world.put(b"k0", b"second")).code == 0
+
+
+async def test_a_snapshot_of_the_metadata_shard_waits_for_no_other():
+    async with ClusterWorld(limits=replace(SHORT_LOGS, log_entries_kept_max=2)) as world:
+        sender = await world.wait_for_leader(META_SHARD)
+        lagging_node = next(name for name in world.names if name != sender.config.node)
+        await world.crash(lagging_node, keep=True)
+        replica = sender.shards.replicas[META_SHARD]
+        behind = replica.core.log.last_index
+        while replica.core.log.base_index <= behind:
+            await world.change(set_rebalancing=SetRebalancing())
+        sender.snapshots._slots.active = world.limits.snapshots_sending_max
+        tap = ReceiverTap(node := await world.start(lagging_node))
+        await world.until(lambda: node.snapshots.installer.installed, "a snapshot is installed")
+        assert META_SHARD in {header.message.shard for header in tap.headers}
 
 
 async def test_a_transfer_that_has_not_begun_when_the_sender_closes_freezes_nothing(world):
