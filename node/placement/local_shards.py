@@ -379,6 +379,7 @@ def _replica_status(replica: Replica) -> node_pb2.ReplicaStatus:
         base_index=core.log.base_index,
         idle=core.quiescent,
         requests=replica.requests,
+        snapshot_bytes=replica.snapshot_bytes,
         applied_term=replica.state.applied_term,
         last_term=core.log.last_term,
         fingerprints=core.fingerprints.encode_recent() if core.leader == NOBODY else b"",

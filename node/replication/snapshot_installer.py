@@ -274,6 +274,8 @@ class SnapshotInstaller:
             await snapshot.add_chunk(chunk)
         except TenfoldError as error:
             raise SnapshotRejected(error.message) from None
+        if not snapshot.closed:
+            snapshot.replica.snapshot_bytes = snapshot.received_bytes
 
     def _detach_stream(self, snapshot: IncomingSnapshot) -> None:
         """Note that a stream has ended. An unfinished snapshot is discarded unless its sender resumes in time."""
@@ -288,6 +290,7 @@ class SnapshotInstaller:
         if snapshot.closed:
             return
         snapshot.closed = True
+        snapshot.replica.snapshot_bytes = 0
         shard = snapshot.replica.shard
         if snapshot.expiry is not None:
             snapshot.expiry.cancel()

@@ -227,6 +227,16 @@ async def test_a_snapshot_of_the_metadata_shard_waits_for_no_other():
         assert META_SHARD in {header.message.shard for header in tap.headers}
 
 
+async def test_the_status_shows_how_much_of_a_snapshot_has_arrived(world):
+    resume = asyncio.Event()
+    node = await world.start_lagging_node({7: resume.wait}, received=7)
+    await world.advance_time(0.01)
+    assert 6 * 256 < node.shards.status()[1].snapshot_bytes <= 7 * world.limits.snapshot_chunk_bytes
+    resume.set()
+    await world.installed(node)
+    assert node.shards.status()[1].snapshot_bytes == 0
+
+
 async def test_a_transfer_that_has_not_begun_when_the_sender_closes_freezes_nothing(world):
     world.sender.snapshots.send(world.leader_replica, snapshot_request(world))
     await world.sender.snapshots.close()
