@@ -11,6 +11,7 @@ from random import Random
 from typing import TYPE_CHECKING, Protocol, runtime_checkable
 
 from tenfold.chaos.base.convergence import RecoveryError
+from tenfold.chaos.base.recovery_progress import RecoveryProgress
 from tenfold.chaos.nemesis.file_damage import damage_directory
 from tenfold.chaos.nemesis.target import KEYED_ROLES, NotCaughtUp, failover_unit_s, leader_of_key
 from tenfold.client.node_roles import find_node
@@ -156,15 +157,20 @@ class RealTarget:
         shard_map = await self.cluster.shard_map()
         goal = _catch_up_goal(node, shard_map)
         problem = "no status was received"
+        now_s = asyncio.get_running_loop().time
+        progress = RecoveryProgress(RECOVERY_TIMEOUT_S, now_s())
         try:
-            async with asyncio.timeout(RECOVERY_TIMEOUT_S):
+            async with asyncio.timeout_at(progress.stalls_at_s) as timeout:
                 while problem := goal.problem(replies := await self.status_replies(faulty_nodes)):
+                    progress.observe({name: reply.replicas for name, reply in replies.items()}, now_s())
+                    timeout.reschedule(progress.stalls_at_s)
                     if newer := await self.newer_shard_map(shard_map.epoch, replies.values()):
                         shard_map, goal = newer, _catch_up_goal(node, newer)
                     await asyncio.sleep(POLL_S)
         except TimeoutError:
             reasons = "; ".join([problem, *describe_quarantined(await self.status_replies(faulty_nodes))])
-            raise NotCaughtUp(f"{RECOVERY_TIMEOUT_S:g} s after the fault of {node} was undone: {reasons}") from None
+            stall = f"no progress for {RECOVERY_TIMEOUT_S:g} s"
+            raise NotCaughtUp(f"{stall} after the fault of {node} was undone: {reasons}") from None
 
     async def newer_shard_map(self, epoch: int, replies: Iterable[node_pb2.StatusReply]) -> meta_pb2.ShardMap | None:
         """Return a shard map that is newer than `epoch`, if a reply shows that there is one and a node delivers it.

@@ -21,6 +21,7 @@ from tenfold.cluster.errors import TenfoldError
 from tenfold.node.services.fingerprint import take_fingerprint, wait_for_fingerprint
 from tenfold.proto.gen.explain_pb2 import StateFingerprint
 from tenfold.proto.gen.meta_pb2 import Replica
+from tenfold.proto.gen.node_pb2 import ReplicaStatus
 
 APPLY_LAG_MAX = 200
 """The number of entries that a replica may lag while the workload is still running."""
@@ -44,6 +45,11 @@ def choose_minimal_quorum(cluster: SimCluster, rng: random.Random) -> set[str]:
         if all(group.has_majority_in(smaller & healthy) for group in groups):
             quorum = smaller
     return quorum
+
+
+def replica_statuses(cluster: SimCluster) -> dict[str, list[ReplicaStatus]]:
+    """Return the status of the replicas of each node that serves."""
+    return {name: host.node.shards.status() for name, host in cluster.hosts.items() if host.node is not None}
 
 
 def describe_unconverged(cluster: SimCluster, names: Sequence[str]) -> str:

@@ -26,6 +26,7 @@ from typing import NamedTuple, TypeVar
 
 import msgspec
 
+from tenfold.chaos.base.recovery_progress import RecoveryProgress
 from tenfold.chaos.base.verdicts import Verdict, worst_verdict
 from tenfold.chaos.nemesis.catalog import has_effect
 from tenfold.chaos.nemesis.effects import Effect
@@ -50,6 +51,7 @@ from tenfold.chaos.selftest.sim.convergence import (
     collect_fingerprints,
     describe_unapplied,
     describe_unconverged,
+    replica_statuses,
 )
 from tenfold.chaos.selftest.sim.faults.nemesis import Nemesis
 from tenfold.chaos.selftest.sim.faults.profiles import CALM, MIXED, profile_for_seed
@@ -96,6 +98,7 @@ LIGHT_CHECK_SHARE = 0.05
 """A light seed may last for days, so its checks are this share of the time so far apart."""
 HISTORY_CHECK_INTERVAL_S = 4.0
 CONVERGE_TIMEOUT_S = 60.0
+"""How long a recovery may make no progress. With a drawn rate limit, one snapshot can take longer than this."""
 SETTLE_POLL_S = 0.02
 NODE_COUNTS = (3, 3, 5)
 """A seed draws one of these. Repeated entries are more likely."""
@@ -243,7 +246,7 @@ def _crash(error: Exception) -> Failure:
 
 
 class NeverConverged(Exception):
-    """The healed nodes did not converge in time."""
+    """The healed nodes stopped making progress before they had converged."""
 
 
 class ViolationFound(Exception):
@@ -657,7 +660,7 @@ class Run:
         return sorted(quorum)
 
     async def _converge(self, healed: str, describe_problem: Callable[[], str], monitor: asyncio.Task[None]) -> None:
-        """Wait until the nodes that were healed have recovered. Raises NeverConverged if that takes too long.
+        """Wait until the nodes that were healed have recovered. Raises NeverConverged if that stalls.
 
         `describe_problem` returns what is still wrong, or "" once nothing is. `healed` names those nodes in the error
         message. If the task `monitor` fails during the wait, its exception is raised.
@@ -665,14 +668,18 @@ class Run:
         timeout_s = CONVERGE_TIMEOUT_S
         if self.cluster.lost_nodes:  # their replicas are rebuilt only after they are declared down
             timeout_s += self.limits.down_after_ms / 1000
-        deadline = self.loop.now + timeout_s
+        progress = RecoveryProgress(timeout_s, self.loop.now)
         while True:
             await self._sleep_until(self.loop.now + CHECK_INTERVAL_S, monitor)
             problem = describe_problem()
             if not problem:
                 return
-            if self.loop.now > deadline:
-                raise NeverConverged(f"{timeout_s:g} s after healing {healed}: {problem}")
+            if self._has_stalled(progress):
+                raise NeverConverged(f"no progress for {timeout_s:g} s after healing {healed}: {problem}")
+
+    def _has_stalled(self, progress: RecoveryProgress) -> bool:
+        progress.observe(replica_statuses(self.cluster), self.loop.now)
+        return self.loop.now > progress.stalls_at_s
 
     def _describe_unfinished(self) -> str:
         """Describe what keeps the whole cluster from being at rest, or return ""."""
@@ -693,12 +700,12 @@ class Run:
             if task is not None:
                 task.cancel()
         for shard in range(self.cluster.shards + 1):
-            deadline = self.loop.now + CONVERGE_TIMEOUT_S
+            progress = RecoveryProgress(CONVERGE_TIMEOUT_S, self.loop.now)
             while not (fingerprints := await collect_fingerprints(self.cluster, shard)):
-                if self.loop.now > deadline:
+                if self._has_stalled(progress):
                     problem = describe_unapplied(self.cluster, shard)
                     raise NeverConverged(
-                        f"{CONVERGE_TIMEOUT_S:g} s after healing all nodes, with no client traffic: {problem}"
+                        f"no progress for {CONVERGE_TIMEOUT_S:g} s after healing all, with no clients: {problem}"
                     )
                 await asyncio.sleep(SETTLE_POLL_S)
             self._compare_final_states(shard, fingerprints)
