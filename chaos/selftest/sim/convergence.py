@@ -64,14 +64,15 @@ def describe_unconverged(cluster: SimCluster, names: Sequence[str]) -> str:
         node = cluster.hosts[name].node
         if node is None:
             return f"{name} does not serve"
-        if node.shards.quarantined:
-            return f"{name} has quarantined {node.shards.quarantined}"
+        if quarantined := node.shards.quarantined:
+            shard = min(quarantined)
+            return f"{name} has quarantined its replica of shard {shard}: {quarantined[shard].reason}"
     for shard in range(cluster.shards + 1):
         if problem := _describe_lagging_voter(cluster, shard, names):
             return problem
     unmark_repaired_nodes(cluster)
     if damaged := set(names) & damaged_nodes(cluster):
-        return f"{damaged} have not been repaired"
+        return f"the damage to {', '.join(sorted(damaged))} has not been repaired"
     return ""
 
 

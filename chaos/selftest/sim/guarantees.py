@@ -91,5 +91,5 @@ def _to_witnesses(failures: Sequence[Failure]) -> list[Witness]:
     return [
         Witness(failure.text, guarantee=GUARANTEE_BY_KIND.get(failure.kind, INVARIANTS).name)
         for failure in failures
-        if failure.kind not in (FailureKind.UNDECIDED, FailureKind.WORKLOAD_ERROR)
+        if failure.kind not in (FailureKind.UNDECIDED, FailureKind.WORKLOAD_ERROR, FailureKind.HARNESS)
     ]

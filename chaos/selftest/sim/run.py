@@ -77,7 +77,13 @@ from tenfold.chaos.selftest.sim.search.light import LIGHT_LIMITS, LIGHT_PATCHES,
 from tenfold.chaos.selftest.sim.search.pace import Pace
 from tenfold.chaos.selftest.sim.service_oracle import ServiceOracle
 from tenfold.chaos.selftest.sim.stores import omit_unused_stores
-from tenfold.chaos.selftest.sim.workloads.base import SCENARIOS_DURATION_S_MIN, SimulatedWorkload, find_workload_class
+from tenfold.chaos.selftest.sim.workloads.base import (
+    NO_PROBES,
+    NOT_PASSED,
+    SCENARIOS_DURATION_S_MIN,
+    SimulatedWorkload,
+    find_workload_class,
+)
 from tenfold.chaos.selftest.sim.workloads.combined import CombinedWorkload, load_workload
 from tenfold.chaos.selftest.sim.workloads.sequences import INTENSITY, SimulatedSequences, limits_for_sequences
 from tenfold.chaos.selftest.workloads.registry import is_workload_file
@@ -453,6 +459,10 @@ class Run:
             is_explained = any(row.result is GuaranteeResult.VIOLATED for row in rows)
             own_failures = [*simulation.failures, *self.workload.violations()] if is_explained else failures
             rows.append(assess_invariants(own_failures, result.applied))
+        if result.verdict is not Verdict.OK:  # No other option would have let the scenarios run.
+            rows = [
+                msgspec.structs.replace(row, evidence=NOT_PASSED) if row.evidence == NO_PROBES else row for row in rows
+            ]
         return [without_advice_on_replicas(row) for row in withdraw_overlapping(rows)]
 
     def _assessed_parts(self) -> list[SimulatedWorkload]:
@@ -493,9 +503,14 @@ class Run:
     def _with_violations(self, verdict: Verdict, failures: list[Failure]) -> _Assessment:
         """Add what the oracles and the event loop have seen so far."""
         violations = self.cluster.oracles.violations
-        if violations or self.loop.problems:
+        of_harness = self.loop.harness_problems
+        problems = [problem for problem in self.loop.problems if problem not in of_harness]
+        if violations or problems:
             verdict = Verdict.VIOLATION
-        return _Assessment(verdict, [*violations, *failures, *FailureKind.INVARIANT.failures(self.loop.problems)])
+        elif of_harness:
+            verdict = Verdict.CRASH
+        failures = [*failures, *FailureKind.INVARIANT.failures(problems), *FailureKind.HARNESS.failures(of_harness)]
+        return _Assessment(verdict, [*violations, *failures])
 
     def _check_history(self, verdict: Verdict) -> _Assessment:
         """Check what the clients observed, and add it to the trace hash. Return the final verdict.

@@ -65,6 +65,8 @@ class FailureKind(StrEnum):
     STANDSTILL = "time passes"
     NODE_EXITED = "assertions of the product"
     NODE_EXCEPTION = "no unexpected exception"
+    HARNESS = "errors of the simulator"
+    """A task or a callback of the simulator itself raised an exception. The verdict is crash."""
     INVARIANT = "invariants"
     """An assertion of `check_invariants` failed, a task raised an exception, or no other kind applies."""
 

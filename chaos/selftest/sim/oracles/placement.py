@@ -25,11 +25,12 @@ def describe_pending_placement(shard_map: ShardMap) -> str:
     """Describe the first piece of unfinished placement work, or return "" if there is none."""
     for shard in shard_map.shards:
         if moving := [replica for replica in shard.replicas if replica.stage != Replica.VOTER]:
-            return f"shard {shard.id} has {moving}"
+            stages = (f"{Replica.Stage.Name(replica.stage).lower()} on {replica.node}" for replica in moving)
+            return f"a replica of shard {shard.id} is still moving: {', '.join(stages)}"
     if shard_map.rebalancing:
         return "a rebalance has not finished"
     if moves := Planner().plan(shard_map).moves:
-        return f"{len(moves)} moves have not begun, the first is {moves[0]}"
+        return f"{len(moves)} moves have not begun, and the first is of shard {moves[0].shard}"
     members = sum(member.state in ACTIVE_STATES for member in shard_map.members)
     expected = META_VOTERS_LARGE if members >= LARGE_CLUSTER_MEMBERS else min(META_VOTERS_SMALL, members)
     voters = len(shard_map.shards[META_SHARD].replicas)

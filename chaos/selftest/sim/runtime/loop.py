@@ -30,6 +30,7 @@ from heapq import heapify, heappop, heappush
 from itertools import count
 from typing import Any, TypeVar
 
+from tenfold.chaos.selftest.sim.runtime.blame import is_failure_of_harness
 from tenfold.chaos.selftest.sim.runtime.clock import HostClock
 
 T = TypeVar("T")
@@ -158,6 +159,8 @@ class SimLoop(asyncio.BaseEventLoop):
         """Observers that run outside any process, after every `CLEANUP_EVERY_STEPS` steps."""
         self.timers_cancelled = 0  # the cancelled timers that are still in the heap
         self.problems: list[str] = []
+        self.harness_problems: list[str] = []
+        """Those of `problems` that are no fault of the code under test."""
         self.before_callback: Callable[[Context], None] | None = None
         """Receives the context of each callback that is about to run."""
         self._draw = random.Random(f"{seed}/order").random
@@ -382,6 +385,8 @@ class SimLoop(asyncio.BaseEventLoop):
     def _record_problem(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         error = context.get("exception")
         self.problems.append(f"{context['message']}: {error!r}" if error is not None else context["message"])
+        if is_failure_of_harness(error):
+            self.harness_problems.append(self.problems[-1])
 
 
 def _shuffle(batch: list[SimHandle], draw: Callable[[], float]) -> None:

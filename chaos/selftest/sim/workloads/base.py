@@ -65,6 +65,7 @@ CLIENT_DEADLINE_S = 8.0
 NEEDS_PROCESSES = "only `tenfold chaos run` checks it."
 SCENARIOS_DURATION_S_MIN = 5.0
 """The scenarios would take several times as long as a shorter run."""
+NOT_PASSED = "its scenario runs only after the workload has passed"
 NO_PROBES = (
     f"its scenario runs after the workload has passed, with faults and --duration {SCENARIOS_DURATION_S_MIN:g}s or more"
 )

@@ -38,7 +38,7 @@ def test_pending_placement_work_is_described():
     assert describe_pending_placement(new_map(3)) == describe_pending_placement(new_map(5)) == ""
     moving = new_map(3)
     moving.shards[1].replicas[0].stage = Replica.LEAVING
-    assert "shard 1 has" in describe_pending_placement(moving)
+    assert describe_pending_placement(moving).startswith("a replica of shard 1 is still moving: leaving on n")
     rebalancing = new_map(3)
     rebalancing.rebalancing = True
     assert "rebalance" in describe_pending_placement(rebalancing)
