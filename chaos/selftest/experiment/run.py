@@ -38,6 +38,7 @@ from tenfold.chaos.selftest.experiment.artifacts import (
 )
 from tenfold.chaos.selftest.experiment.faults import FaultPhase
 from tenfold.chaos.selftest.experiment.forecast import reading_phase, starting_phase
+from tenfold.chaos.selftest.experiment.open_files import with_enough_files
 from tenfold.chaos.selftest.experiment.options import Options
 from tenfold.chaos.selftest.experiment.phases import STEP_TIMEOUT_S, run_final_checks, run_under_load
 from tenfold.chaos.selftest.experiment.scenarios import choose_scenarios, create_stage
@@ -107,7 +108,7 @@ async def run(options: Options, directory: Path, progress: Progress) -> Outcome:
         repair_after_s=options.repair_after_s,
     )
     try:
-        async with AsyncExitStack() as stack:
+        async with with_enough_files(), AsyncExitStack() as stack:
             if options.has_effect(Effect.LOSES_UNSYNCED_DATA) or not options.sync:
                 prepare_for_power_cuts(cluster.launcher, sync=options.sync)
             if options.small_limits:
@@ -142,7 +143,7 @@ async def run_on(cluster: ClusterHandle, options: Options, directory: Path, prog
     recovery_error = ""
     timeline = ClusterTimeline()
     try:
-        async with with_stable_endpoints(cluster):
+        async with with_enough_files(), with_stable_endpoints(cluster):
             await _Experiment(cluster, options, directory, progress).record_history(timeline)
     except RecoveryError as error:
         recovery_error = str(error)
