@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from tenfold.chaos.base.recovery_progress import RecoveryProgress
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.health import CatchUpGoal, changing_shards, first_health_problem, voters_by_shard
 from tenfold.cluster.local.lost_shards import LostShard, describe_lost_shards
+from tenfold.cluster.types import META_SHARD
+from tenfold.proto.gen.meta_pb2 import ShardMap
+from tenfold.proto.gen.node_pb2 import StatusReply
 
 POLL_S = 0.1
 
@@ -18,11 +21,15 @@ class RecoveryError(Exception):
 
 
 class NotConverged(RecoveryError):
-    """The cluster still had this `problem` when the time was up."""
+    """The cluster still had this `problem` when the time was up.
 
-    def __init__(self, timeout_s: float, problem: str) -> None:
+    `needed_nodes` has each shard that had not recovered, with the nodes on which its recovery depends.
+    """
+
+    def __init__(self, timeout_s: float, problem: str, needed_nodes: Mapping[int, list[str]]) -> None:
         super().__init__(f"not healthy, and no progress for {timeout_s:g} s: {problem}")
         self.problem = problem
+        self.needed_nodes = needed_nodes
 
 
 class ShardsLost(RecoveryError):
@@ -42,6 +49,7 @@ async def wait_until_converged(cluster: ClusterHandle, timeout_s: float) -> None
     problem = "no status was received"  # reported if the time is up before the first poll has ended
     goals: dict[str, CatchUpGoal] = {}  # by node: what it must apply; `first_health_problem` fills it in
     epoch = 0  # the version of the shard map (which nodes hold which shards) for which `goals` were set
+    needed_nodes: dict[int, list[str]] = {}
     now_s = asyncio.get_running_loop().time
     progress = RecoveryProgress(timeout_s, now_s())
     try:
@@ -61,6 +69,18 @@ async def wait_until_converged(cluster: ClusterHandle, timeout_s: float) -> None
                 problem = first_health_problem(voters_by_shard(shard_map), replies, goals)
                 if not problem and moving_shards:
                     problem = f"shards {moving_shards} are moving"
+                needed_nodes = _find_needed_nodes(shard_map, replies, goals)
                 await asyncio.sleep(POLL_S if problem else 0)
     except TimeoutError:
-        raise NotConverged(timeout_s, problem) from None
+        raise NotConverged(timeout_s, problem, needed_nodes) from None
+
+
+def _find_needed_nodes(
+    shard_map: ShardMap, replies: Mapping[str, StatusReply], goals: Mapping[str, CatchUpGoal]
+) -> dict[int, list[str]]:
+    """Return the nodes of each shard that has not recovered. To move or rebuild a replica takes the metadata shard."""
+    nodes = {shard.id: {replica.node for replica in shard.replicas} for shard in shard_map.shards}
+    needed = {shard: nodes[shard] for goal in goals.values() for shard in goal.lagging_shards(replies)}
+    quarantined = [replica.shard for reply in replies.values() for replica in reply.replicas if replica.quarantine]
+    needed |= {shard: nodes[shard] | nodes[META_SHARD] for shard in (*changing_shards(shard_map), *quarantined)}
+    return {shard: sorted(names) for shard, names in sorted(needed.items())}

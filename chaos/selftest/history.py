@@ -264,6 +264,8 @@ class Event(msgspec.Struct, omit_defaults=True, gc=False):
     # Events of `CLUSTER`.
     voters: list[list[str]] | None = None
     """The nodes of each set of voters in which the shard needs a majority."""
+    needed_nodes: list[str] | None = None
+    """The nodes on which the recovery of the shard depends."""
     protocol: str | None = None
     """The protocol of a canary's request, unless it is the native one."""
     until_ns: int | None = None

@@ -36,12 +36,19 @@ class CatchUpGoal:
             return f"{self._node} does not respond"
         if leaderless := self._shards - self._committed.keys():
             return f"no leader responds for shards {sorted(leaderless)}"
-        applied = {replica.shard: replica.applied_index for replica in status.replicas if not replica.quarantine}
-        lagging = [
-            f"shard {shard}" for shard, index in sorted(self._committed.items()) if applied.get(shard, -1) < index
-        ]
+        lagging = [f"shard {shard}" for shard in self.lagging_shards(replies)]
         lagging += status.behind  # the node's protocols that have yet to start or catch up
         return f"{self._node} has not caught up ({', '.join(lagging)})" if lagging else ""
+
+    def lagging_shards(self, replies: Mapping[str, node_pb2.StatusReply]) -> list[int]:
+        """Return the shards in which the node is not known to have reached the indexes that `problem` has recorded."""
+        replicas = replies[self._node].replicas if self._node in replies else ()
+        applied = {replica.shard: replica.applied_index for replica in replicas if not replica.quarantine}
+        return [
+            shard
+            for shard in sorted(self._shards)
+            if shard not in self._committed or applied.get(shard, -1) < self._committed[shard]
+        ]
 
 
 def describe_quarantined(replies: Mapping[str, node_pb2.StatusReply]) -> list[str]:

@@ -3,7 +3,8 @@
 They rest on these events of the process `CLUSTER`, each of which has a sentence in its `note`:
 
 compared       `ok` if replicas agreed, `fail` if not, and `info` if those of a healed shard could not be compared
-converged      `ok` if the cluster was healthy in the end, and `fail` if it was still unhealthy after a step timed out
+converged      `ok` if the cluster was healthy in the end, and `fail` if it was still unhealthy after a step timed out;
+               there is then an event for each `shard` that had not recovered, if the problem is one of shards
 lost-for-good  some shards can never have a leader again
 quarantined    a node has taken one of its replicas out of service
 crashed        a node has stopped by itself
@@ -134,8 +135,11 @@ def _failed_recoveries(history: History, health: NodeHealth) -> Iterator[Witness
             yield _witness(RECOVERS, event).with_prefix("no fault had damaged its log or state")
         elif event.f == LOST_FOR_GOOD:
             yield _witness(RECOVERS, event)
-        elif (event.f, event.type) == (CONVERGED, "fail") and _had_time_to_recover(history, health, event.time):
-            yield _witness(RECOVERS, event).with_prefix("the cluster did not recover")
+    for event in events:
+        if (event.f, event.type) == (CONVERGED, "fail") and _had_time_to_recover(history, health, event):
+            place = "" if event.shard is None else f" in shard {event.shard}"
+            yield _witness(RECOVERS, event).with_prefix(f"the cluster did not recover{place}")
+            return
 
 
 def _was_damaged(history: History, quarantine: Event) -> bool:
@@ -155,12 +159,15 @@ def _was_damaged(history: History, quarantine: Event) -> bool:
     return False
 
 
-def _had_time_to_recover(history: History, health: NodeHealth, until_ns: int) -> bool:
-    """Return False if the host was starved, or the run ended without even trying to undo a fault."""
+def _had_time_to_recover(history: History, health: NodeHealth, failure: Event) -> bool:
+    """Return False if the host starved the nodes that the recovery needed, or the run did not try to undo a fault."""
+    until_ns = failure.time
     failed_steps = {event.f for event in history.faults if event.type == "fail"}
     has_active_fault = any(
         period.end_ns >= until_ns and period.step.undo_step not in failed_steps
         for period in find_fault_periods(history)
     )
     healing = Interval(max(0, until_ns - HEALING_NS), until_ns)
-    return not has_active_fault and not was_starved(history, *healing) and health.were_all_mostly_running(healing)
+    nodes = failure.needed_nodes or history.header.cluster.get("replicas", {}).get(str(failure.shard))
+    were_running = health.were_mostly_running(nodes, healing) if nodes else health.were_all_mostly_running(healing)
+    return not has_active_fault and not was_starved(history, *healing) and were_running

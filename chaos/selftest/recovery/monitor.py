@@ -6,6 +6,7 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import asynccontextmanager, nullcontext
+from functools import partial
 from typing import Any
 
 from tenfold.chaos.base.convergence import NotConverged, RecoveryError, ShardsLost, wait_until_converged
@@ -107,4 +108,8 @@ class RecoveryMonitor:
         except ShardsLost as error:
             self._recorder.record(CLUSTER, "fail", LOST_FOR_GOOD, note=str(error))
         except NotConverged as error:
-            self._recorder.record(CLUSTER, "fail", CONVERGED, note=error.problem)
+            record = partial(self._recorder.record, CLUSTER, "fail", CONVERGED, note=error.problem)
+            for shard, nodes in error.needed_nodes.items():
+                record(shard=shard, needed_nodes=nodes)
+            if not error.needed_nodes:
+                record()

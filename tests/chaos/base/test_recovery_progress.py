@@ -81,3 +81,12 @@ async def test_a_stuck_recovery_fails_however_busy_the_cluster_is(change):
     with pytest.raises(NotConverged, match="no progress for 1 s: n4 has not caught up"):
         async with asyncio.timeout(4 * TIMEOUT_S):
             await wait_until_converged(RecoveringCluster(change), TIMEOUT_S)
+
+
+async def test_a_failure_names_the_nodes_of_each_shard_that_has_not_recovered():
+    cluster = FakeCluster()
+    cluster.up.discard("n4")
+    with pytest.raises(NotConverged) as failure:
+        await wait_until_converged(cluster, TIMEOUT_S)
+    nodes = {shard.id: sorted(replica.node for replica in shard.replicas) for shard in cluster.map.shards}
+    assert failure.value.needed_nodes == {shard: names for shard, names in nodes.items() if "n4" in names} != nodes

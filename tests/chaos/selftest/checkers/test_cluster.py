@@ -22,12 +22,16 @@ def events(process, lines, start_s):
     ]
 
 
-def check(faults, observations, *, watch=(), starved=(), require=(), faults_start_s=1):
+def check(faults, observations, *, watch=(), starved=(), require=(), faults_start_s=1, stuck=()):
     put = Operation(1, "put", "k", "ok", 0, 1, 0, 1, value="a", version=1)
     get = Operation(1, "get", "k", "ok", 2, 3, 80 * SECOND, 80 * SECOND, value="a", version=1, final=True)
-    header = make_header(1, {"faults": [], "require": require}, {})
+    header = make_header(1, {"faults": [], "require": require}, {"replicas": {"1": ["n1", "n2", "n3"]}})
     history = History(header, [put, get], events(NEMESIS, faults, faults_start_s), 80 * SECOND, watch=[*watch])
     history.cluster_events = events(CLUSTER, observations, 70)
+    for shard, nodes in stuck:
+        history.cluster_events.append(
+            Event(0, 70 * SECOND, CLUSTER, "fail", "converged", shard=shard, needed_nodes=nodes)
+        )
     for node, start_s, end_s in starved:
         gap = {"occurred_ns": start_s * SECOND, "until_ns": end_s * SECOND}
         history.cluster_events.append(Event(0, end_s * SECOND, CLUSTER, "info", "starved", node=node, **gap))
@@ -87,6 +91,20 @@ def test_nodes_that_took_turns_waiting_for_a_cpu_are_not_blamed_for_being_late()
 def test_nodes_that_ran_together_for_half_of_the_time_are_blamed_for_being_late():
     starved = [("n1", 0, 25), ("n2", 10, 25), ("n3", 50, 65)]
     assert check(UNHEALED, ["fail converged"], starved=starved).result.verdict == "violation"
+
+
+@pytest.mark.parametrize(
+    ("stuck", "verdict"),
+    [
+        pytest.param([(1, ["n1", "n2", "n3"])], "violation", id="a bystander"),
+        pytest.param([(1, None)], "violation", id="a bystander by the header"),
+        pytest.param([(1, ["n1", "n2", "n5"])], "unknown", id="a replica that has moved there"),
+        pytest.param([(1, ["n1", "n2", "n5"]), (2, ["n2", "n3", "n4"])], "violation", id="one of two shards"),
+        pytest.param([(None, None)], "unknown", id="no shard is named"),
+    ],
+)
+def test_a_starved_node_excuses_only_the_shards_that_need_it(stuck, verdict):
+    assert check(UNHEALED, [], starved=[("n5", 12, 45)], stuck=stuck).result.verdict == verdict
 
 
 def test_only_an_unhealed_cluster_without_another_violation_has_its_own_exit_code():
