@@ -7,6 +7,7 @@ field `code`.
 
 from __future__ import annotations
 
+import errno
 import sys
 from collections.abc import MutableMapping
 from typing import Any
@@ -19,7 +20,9 @@ BUG_CODES = frozenset({Code.INTERNAL, Code.INVALID_ARGUMENT, Code.INVALID_CURSOR
 
 Nor does an upgrade: a node that sends a new kind of request checks `all_support` first, or handles the refusal.
 """
-OUTAGES = (ChannelBroken, StorageFailed, OSError)
+OUTAGES = (ChannelBroken, StorageFailed)
+DISK_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.EROFS})
+DESCRIPTOR_ERRNOS = frozenset({errno.EMFILE, errno.ENFILE, errno.EBADF})
 
 
 def is_error_of_bug(code: Code, error_class: type[TenfoldError]) -> bool:
@@ -32,8 +35,15 @@ def error_fields(error: Exception, *expected: type[Exception]) -> dict[str, obje
     if isinstance(error, TenfoldError):
         is_bug = is_error_of_bug(error.code, type(error))
     else:
-        is_bug = not isinstance(error, (*OUTAGES, *expected))
+        is_bug = not isinstance(error, (*OUTAGES, *expected)) and not _is_outage_of_network_or_disk(error)
     return {"error": repr(error), "exc_info": error} if is_bug else {"error": repr(error)}
+
+
+def _is_outage_of_network_or_disk(error: Exception) -> bool:
+    """An error of a socket names no file, even if it is that a Unix socket is missing."""
+    if not isinstance(error, OSError) or error.errno in DESCRIPTOR_ERRNOS:
+        return False
+    return error.filename is None or error.errno in DISK_ERRNOS
 
 
 def add_error_code(logger: object, level: str, line: MutableMapping[str, Any]) -> MutableMapping[str, Any]:

@@ -32,6 +32,7 @@ from tenfold.chaos.selftest.checkers.fault_periods import find_fault_periods
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.checkers.leaders import Interval, was_starved
 from tenfold.chaos.selftest.checkers.node_exceptions import NODES_CLEAN, check_exceptions
+from tenfold.chaos.selftest.checkers.node_exceptions import QUARANTINED as QUARANTINED
 from tenfold.chaos.selftest.checkers.node_health import NodeHealth
 from tenfold.chaos.selftest.checkers.occasions import ADD_KILLS, NodeFaults
 from tenfold.chaos.selftest.checkers.result import CheckResult, Witness
@@ -42,7 +43,6 @@ from tenfold.chaos.selftest.history import Event, History
 COMPARED = "compared"
 CONVERGED = "converged"
 LOST_FOR_GOOD = "lost-for-good"
-QUARANTINED = "quarantined"
 CRASHED = "crashed"
 
 SERVICE_OF_DIFFERENCE = re.compile(r"in the service (kv|lock|stream)\b")

@@ -72,6 +72,22 @@ class Excuses:
             for period in self._during(first_ns, last_ns)
         )
 
+    def is_damaged(self, node: str, first_ns: int, last_ns: int) -> bool:
+        """Return whether a fault had damaged the node's files within the interval, and they were not yet repaired.
+
+        Damage may be recorded after the kill with which it began, and a step without an effect waits for its repair.
+        """
+        began_ns, is_damage = 0, False
+        for period, end_ns in self._periods:
+            if period.target != node:
+                continue
+            step = period.step
+            began_ns = period.start_ns if step.noun else began_ns
+            is_damage = bool(step.effects & Effect.DAMAGES_FILES) or (is_damage and not step.effects)
+            if is_damage and began_ns <= last_ns and first_ns <= end_ns:
+                return True
+        return False
+
     def were_all_nodes_killed(self, time_ns: int) -> bool:
         """Return whether no node ran at that time, or at most the grace time earlier."""
         periods = [period for period, _ in self._periods if period.start_ns <= time_ns]

@@ -3,8 +3,10 @@
 An exception is expected only if a fault could have caused it. Tenfold's own errors are told apart by their code:
 
 injected  is always expected
-damage    an error of storage is expected on a node whose files a fault has damaged, and INTERNAL then on every node.
-          Damage to the files of blobs excuses no error of another core service.
+damage    an error of storage is expected on a node whose files a fault has damaged. INTERNAL is expected on any node,
+          but only until the damage is repaired, and when a damaged node quarantines a replica. Damage to the files of
+          blobs excuses no error of another core service.
+shortage  too many open files leave the guarantee undecided, because a low limit causes that as well as a leak
 silence   a timeout, a broken connection or the code of an outage is expected during a node's fault and shortly after
           it, and a broken connection also after a client's. At other times it leaves the guarantee undecided, because a
           busy host or a departing client causes it too.
@@ -22,6 +24,7 @@ log-read   `ok` if the log of `node` was read to its end, and `info` if the logs
 
 from __future__ import annotations
 
+import errno
 import re
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import NamedTuple
@@ -41,6 +44,7 @@ from tenfold.cluster.telemetry.logged_errors import is_error_of_bug
 
 EXCEPTION = "exception"
 LOG_READ = "log-read"
+QUARANTINED = "quarantined"
 
 NODES_CLEAN = Guarantee(
     "nodes-clean",
@@ -72,6 +76,7 @@ SILENCE_CODES = frozenset(code for code in Code if Code.NOT_LEADER <= code < Cod
 }
 """The codes of an outage, and those of the contention that a slow node causes."""
 DAMAGE_TYPES = re.compile(r"(.*\.)?(StorageFailed|\w*Damaged\w*|FileNotFoundError|CorruptError)")
+SHORTAGE = re.compile(rf"OSError: \[Errno ({errno.EMFILE}|{errno.ENFILE})\]")
 MESSAGE_CHARACTERS_MAX = 120
 FAULT_GRACE_NS = 10 * SECOND_NS
 """A request that a fault has hit may fail only at its deadline."""
@@ -92,6 +97,7 @@ class Causes(NamedTuple):
     """A node sends requests to every shard, so the fault may be that of any node."""
     has_client_fault: bool
     damaged_nodes: Collection[str]
+    has_unrepaired_damage: bool
 
 
 class Raised(NamedTuple):
@@ -125,7 +131,7 @@ class Raised(NamedTuple):
             has_lost_client = causes.has_client_fault and bool(BROKEN_CONNECTION_TYPES.fullmatch(self.type))
             return causes.has_node_fault or has_lost_client
         if self.code is Code.INTERNAL:
-            return bool(causes.damaged_nodes)
+            return causes.has_unrepaired_damage
         is_damage = node in causes.damaged_nodes and DAMAGE_TYPES.fullmatch(self.type)
         return bool(is_damage or INJECTED_TYPES.fullmatch(self.type))
 
@@ -177,6 +183,9 @@ def check_exceptions(history: History, service_of: Callable[[str], str]) -> tupl
             if raised.is_silence:
                 question = f"{witness.text}; no node had a fault, but a busy host can cause this too"
                 undecided.setdefault((raised.type, raised.location), question)
+            elif SHORTAGE.match(raised.summary):
+                question = f"{witness.text}; raise `ulimit -Hn` to see whether it leaks files"
+                undecided.setdefault((raised.type, raised.location), question)
             else:
                 witnesses.setdefault((raised.type, raised.location), witness)
     violations = list(witnesses.values())
@@ -210,10 +219,17 @@ def _witness(event: Event, raised: Raised, service: str) -> Witness:
 def _find_causes(history: History, excuses: Excuses, exception: Event, service: str) -> Causes:
     # An exception without a time can have been logged at any moment of the run.
     first_ns, last_ns = exception.occurred_ns or 0, exception.occurred_ns or exception.time
+    damaged = _find_damaged_nodes(history, last_ns, counts_blob_files=service in ("", BLOB_SERVICE))
+    has_found_damage = any(
+        event.f == QUARANTINED and event.node in damaged
+        for event in history.cluster_events
+        if first_ns - FAULT_GRACE_NS <= _logged_ns(event) <= last_ns + FAULT_GRACE_NS
+    )
     return Causes(
         has_node_fault=excuses.has_any_node_fault(first_ns, last_ns),
         has_client_fault=excuses.has_any_worker_fault(first_ns, last_ns),
-        damaged_nodes=_find_damaged_nodes(history, last_ns, counts_blob_files=service in ("", BLOB_SERVICE)),
+        damaged_nodes=damaged,
+        has_unrepaired_damage=has_found_damage or any(excuses.is_damaged(node, first_ns, last_ns) for node in damaged),
     )
 
 

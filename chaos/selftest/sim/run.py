@@ -355,7 +355,9 @@ class Run:
             return
         # The simulator does not record when its own kinds of fault end, so any time counts as that of a fault.
         damaged = {name for name, other in self.cluster.hosts.items() if other.damaged_incarnation is not None}
-        causes = Causes(has_node_fault=True, has_client_fault=True, damaged_nodes=damaged)
+        causes = Causes(
+            has_node_fault=True, has_client_fault=True, damaged_nodes=damaged, has_unrepaired_damage=bool(damaged)
+        )
         code = error.code.name if isinstance(error, TenfoldError) else None
         for raised in parse_tracebacks("".join(traceback.format_exception(error)), code):
             if not raised.is_expected(node, causes):

@@ -1,6 +1,7 @@
 """A node logs an outage as one line, and a bug with its traceback."""
 
 import ast
+import errno
 import re
 
 import pytest
@@ -31,6 +32,11 @@ class HandlerNotFound(TenfoldError):
         (TenfoldError(Code.VERSION_MISMATCH), False),
         (ChannelBroken("reset"), False),
         (TimeoutError(), False),
+        (OSError(errno.ECONNRESET, "reset"), False),
+        (OSError(errno.ENOENT, "a Unix socket is missing"), False),
+        (OSError(errno.ENOSPC, "full", "chunks/1"), False),
+        (OSError(errno.ENOENT, "missing", "chunks/1"), True),
+        (OSError(errno.EMFILE, "too many open files"), True),
         (ValueError("named by the handler"), False),
     ],
 )

@@ -4,13 +4,14 @@ import json
 import re
 import traceback
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
-from tenfold.chaos.selftest.checkers.node_exceptions import parse_tracebacks
-from tenfold.chaos.selftest.history import History, Recorder, make_header, read_history
+from tenfold.chaos.selftest.checkers.node_exceptions import check_exceptions, parse_tracebacks
+from tenfold.chaos.selftest.history import CLUSTER, NEMESIS, Event, History, Recorder, make_header, read_history
 from tenfold.chaos.selftest.recovery.node_logs import NodeLogs
 from tenfold.chaos.selftest.verdict import check_history, unmet_requirements
 from tenfold.cluster.local.local_cluster import LocalCluster
@@ -156,6 +157,47 @@ def test_the_damaged_files_of_another_node_explain_an_internal_error(tmp_path):
 def test_damaged_blob_files_explain_no_error_of_another_service(tmp_path, fault, engine, result):
     text = logged("tenfold.cluster.errors.UnknownOutcome: failed", code="INTERNAL").replace("/blob/", f"/{engine}/")
     assert result_of(tmp_path / "run", text, fault, "n2") == result
+
+
+CORRUPTION = "10 invoke corrupt, 11 ok corrupt, 12 invoke restart, 13 ok restart, 30 ok recovered"
+REFILL = "10 invoke kill, 11 ok kill, 12 invoke restart, 13 ok restart, 14 invoke refill, 30 ok refill"
+
+
+@pytest.mark.parametrize("steps", [CORRUPTION, REFILL, f"{CORRUPTION}, 59 invoke kill"])
+@pytest.mark.parametrize(
+    ("logged_s", "quarantined", "result"),
+    [
+        (9, "", "violated"),
+        (13, "", "held"),
+        (35, "", "held"),
+        (60, "", "violated"),
+        (60, "n2", "held"),
+        (60, "n3", "violated"),
+    ],
+)
+def test_damage_explains_an_internal_error_only_until_it_is_repaired(steps, logged_s, quarantined, result):
+    words = (step.split() for step in steps.split(", "))
+    faults = [Event(0, int(second) * 10**9, NEMESIS, kind, name, node="n2") for second, kind, name in words]
+    history = History(make_header(1, {}, {}), [], faults, 90 * 10**9)
+    at = partial(Event, 0, 90 * 10**9, CLUSTER, occurred_ns=logged_s * 10**9)
+    history.cluster_events = [
+        at("info", "exception", node="n1", value=plain("tenfold.cluster.errors.UnknownOutcome: x"), error="INTERNAL"),
+        at("info", "quarantined", node=quarantined),
+        at("ok", "log-read", node="n1"),
+    ]
+    (row,), _ = check_exceptions(history, lambda package: "")
+    assert row.result == result
+
+
+@pytest.mark.parametrize(
+    ("error", "result"),
+    [
+        ("OSError: [Errno 24] Too many open files", "undecided"),
+        ("FileNotFoundError: [Errno 2] No such file", "violated"),
+    ],
+)
+def test_a_kill_explains_neither_a_missing_file_nor_too_many_open_ones(tmp_path, error, result):
+    assert result_of(tmp_path / "run", logged(error), "kill", "n1") == result
 
 
 def test_the_service_that_raised_gets_the_violation(tmp_path):
