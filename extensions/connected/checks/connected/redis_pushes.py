@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import re
 from collections.abc import Sequence
 
 from hiredis import ReplyError
@@ -22,6 +23,8 @@ from tenfold.extensions.connected.checks.connected.pair import Change, Pair
 
 DATABASE = 1
 """By default it is write-through."""
+RUN_ID = re.compile(rb"master_replid:(\w+)")
+"""It equals `run_id`, whose own section has facts of the host that a seed does not repeat."""
 DISCONNECTED_S = 2.0
 """While any client tracks keys, the other pairs' databases lose their fast path."""
 
@@ -36,7 +39,10 @@ class _Subscriber(Pair):
         self.numbers = itertools.count()
         self._connection: Connection | None = None
 
-    def subscription(self) -> RedisCommand:
+    def on_text(self, reply: bytes) -> None:
+        """Handle a reply that is a string."""
+
+    def subscription(self) -> Sequence[RedisCommand]:
         raise NotImplementedError
 
     def on_push(self, push: list[RedisReply]) -> None:
@@ -49,7 +55,7 @@ class _Subscriber(Pair):
         if self._connection is None:
             async with asyncio.timeout(REPLY_TIMEOUT_S):
                 self._connection = await redis_pool(self.client).connect(DATABASE)
-            await self.exchange((b"HELLO", 3), self.subscription())
+            await self.exchange((b"HELLO", 3), *self.subscription())
 
     async def write(self) -> None:
         try:
@@ -71,6 +77,8 @@ class _Subscriber(Pair):
                     raise ConnectionError(str(reply))
                 if isinstance(reply, list):
                     self.on_push(reply)
+                elif isinstance(reply, bytes):
+                    self.on_text(reply)
                 elif reply is False:  # It is incomplete.
                     if not (data := await connection.reader.read(READ_BYTES)):
                         raise ConnectionError("the node closed the connection")
@@ -104,8 +112,8 @@ class KeysToTrackingClient(_Subscriber):
     async def create(self) -> None:
         self._store = (await self.client.cache.settings())[DATABASE].store
 
-    def subscription(self) -> RedisCommand:
-        return b"CLIENT", b"TRACKING", b"ON"
+    def subscription(self) -> Sequence[RedisCommand]:
+        return [(b"CLIENT", b"TRACKING", b"ON")]
 
     def on_push(self, push: list[RedisReply]) -> None:
         _kind, keys = push
@@ -130,16 +138,18 @@ class KeysToTrackingClient(_Subscriber):
 
 
 class KeysToKeyspaceSubscriber(_Subscriber):
-    """A connection gets each event at most once. It misses one only if the leader fails, or if it is disconnected.
+    """A node reports each event at most once. A subscriber misses one only if the leader fails, or it is disconnected.
 
-    An event can be on its way to a slow node while the subscriber moves there, and then reaches both connections.
+    An event can be on its way to a slow node while the subscriber moves there, and then reaches both connections. A
+    repeated event therefore needs the evidence that the subscriber has moved, which is another `run_id`.
     """
 
     def __init__(self, journey: Journey) -> None:
         super().__init__(journey)
         self._channel = f"__keyspace@{DATABASE}__:".encode()
         self._written: set[bytes] = set()
-        self._reported: set[bytes] = set()  # on the present connection
+        self._reported_by_process: dict[bytes, set[bytes]] = {}  # by the `run_id` of a node
+        self._reported: set[bytes] = set()  # by the present connection's node
 
     async def create(self) -> None:
         await self.client.cache.run("CONFIG", "SET", "notify-keyspace-events", "K$")
@@ -152,8 +162,12 @@ class KeysToKeyspaceSubscriber(_Subscriber):
             if key in self._reported:
                 return
 
-    def subscription(self) -> RedisCommand:
-        return b"PSUBSCRIBE", self._channel + self.tag.encode() + b"*"
+    def subscription(self) -> Sequence[RedisCommand]:
+        return [(b"INFO", b"replication"), (b"PSUBSCRIBE", self._channel + self.tag.encode() + b"*")]
+
+    def on_text(self, reply: bytes) -> None:
+        if run_id := RUN_ID.search(reply):
+            self._reported = self._reported_by_process.setdefault(run_id[1], set())
 
     def on_push(self, push: list[RedisReply]) -> None:
         if push[0] == b"pmessage":
@@ -161,10 +175,6 @@ class KeysToKeyspaceSubscriber(_Subscriber):
             if key not in self._written or key in self._reported:
                 raise self.violated(f"a subscriber got more keyspace notifications for {key!r} than it had writes")
             self._reported.add(key)
-
-    async def close(self) -> None:
-        await super().close()
-        self._reported.clear()
 
     async def write_and_wait(self) -> None:
         key = f"{self.tag}{next(self.numbers)}"
