@@ -47,6 +47,13 @@ ACKNOWLEDGE = "done"
 _RECEIVES = (RECEIVE, RECEIVE_DEAD_LETTERS)
 DRAIN_ABANDONED = "DRAIN_ABANDONED"
 """The error of a lane's last receive if the final reads did not wait for its hidden items to return."""
+PARTITIONS_WITHHELD = "PARTITIONS_WITHHELD"
+ENDLESS_REDELIVERY = "ENDLESS_REDELIVERY"
+STALLS = {
+    PARTITIONS_WITHHELD: "the group kept answering its last member, but never gave it all partitions",
+    ENDLESS_REDELIVERY: "the same messages kept returning, although they were acknowledged in time",
+}
+"""Errors like `DRAIN_ABANDONED`, but no failed or late request explains why the final reads got nowhere."""
 EARLIER_BATCH_MISSING = "EARLIER_BATCH_MISSING"
 """The error of a send if the lane does not know the last batch that it accepted from the same producer."""
 
@@ -216,6 +223,7 @@ def _check_lane(all_operations: Sequence[Operation], faults: NodeFaults, destroy
         *breaking(DURABLE, _find_phantoms(sends, _group_by_item(all_operations, *_RECEIVES))),
         *breaking(DURABLE, islice(_find_sequence_gaps(operations), 1)),
         *_find_ineffective_acks(operations, receives),
+        *breaking(DURABLE, _find_stalls(operations)),
         *breaking(EXCLUSIVE, _find_concurrent_deliveries(receives), _find_double_commits(receives, acks)),
         *breaking(ORDERED, _find_reorderings(accepted, receives, acks)),
         *breaking(DEAD_LETTERS, _find_dead_letter_errors(operations, receives)),
@@ -248,6 +256,13 @@ def _find_sequence_gaps(operations: Sequence[Operation]) -> Iterator[Witness]:
     for send in operations:
         if send.error == EARLIER_BATCH_MISSING:
             yield Witness(f"{send.value} was refused because its producer's last accepted batch is missing", [send])
+
+
+def _find_stalls(operations: Sequence[Operation]) -> Iterator[Witness]:
+    """Report a lane that could not be consumed on the healed cluster. Its remaining items are never delivered."""
+    for receive in operations:
+        if receive.error in STALLS:
+            yield Witness(f"after healing, {STALLS[receive.error]}", [receive])
 
 
 def _drop_uncommitted_receives(operations: Sequence[Operation]) -> Sequence[Operation]:
@@ -302,7 +317,7 @@ def _is_drained(operations: Sequence[Operation]) -> bool:
     """Return whether a final receive found the lane empty, and also its dead-letter queue if that was used."""
     used = {operation.f for operation in operations if operation.f in _RECEIVES}
     empty = {operation.f for operation in operations if _is_final_and_empty(operation)}
-    was_abandoned = any(operation.error == DRAIN_ABANDONED for operation in operations)
+    was_abandoned = any(operation.error in (DRAIN_ABANDONED, *STALLS) for operation in operations)
     return bool(used) and used <= empty and not was_abandoned
 
 

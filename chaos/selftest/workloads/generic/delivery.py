@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from random import Random
 from typing import Any, NamedTuple, Protocol
@@ -23,6 +23,8 @@ from tenfold.chaos.selftest.checkers.delivery import (
     ACKNOWLEDGE,
     DRAIN_ABANDONED,
     EARLIER_BATCH_MISSING,
+    ENDLESS_REDELIVERY,
+    PARTITIONS_WITHHELD,
     RECEIVE,
     RECEIVE_DEAD_LETTERS,
     SEND,
@@ -163,6 +165,7 @@ class ReceivedBatch(NamedTuple):
     receipts: Receipts
     hidden_ms: int
     succeeded: bool
+    was_ack_answered: bool = False
 
     @property
     def is_empty_reply(self) -> bool:
@@ -326,7 +329,7 @@ class DeliveryWorkload(BaseWorkload):
         )
         if completion.type == "fail":
             lane.possible_acks.subtract(items)
-        return batch
+        return batch._replace(was_ack_answered=completion.type == "ok")
 
     async def _receive_batch(self, consumer: LaneClient, *, dead_letters: bool, final: bool) -> ReceivedBatch:
         """Receive from the lane or its dead-letter queue with a random size and visibility timeout, and record it."""
@@ -350,19 +353,20 @@ class DeliveryWorkload(BaseWorkload):
 
     async def _drain(self, lane: Lane) -> None:
         """Consume what is left in a lane, and record it if that stalls or is cancelled."""
-        is_complete = False
+        error = DRAIN_ABANDONED
         try:
-            is_complete = await self._consume_rest(lane)
+            error = await self._consume_rest(lane)
         finally:
-            if not is_complete:
-                LogicalProcess(self).begin(RECEIVE, lane.name, final=True)("fail", error=DRAIN_ABANDONED)
+            if error:
+                LogicalProcess(self).begin(RECEIVE, lane.name, final=True)("fail", error=error)
 
-    async def _consume_rest(self, lane: Lane) -> bool:
+    async def _consume_rest(self, lane: Lane) -> str:
         """Consume until the lane is empty, and every accepted item has been consumed or is proved to be lost.
 
         The proof is an empty reply for the whole lane, after `DRAIN_TIMEOUT_S` and after the end of any visibility
         timeout that an earlier receive may have begun. A lane that yields no new item for `STALL_TIMEOUT_S` is left
-        undrained, whether its receives fail, its old items keep returning, or other members keep its partitions.
+        undrained, and the result is then an error instead of "". That is DRAIN_ABANDONED, unless the lane spent most
+        of that time on requests that were answered in time and still got nowhere.
         """
         loop = asyncio.get_running_loop()
         consumer = self._new_client(lane, self._channels[0], "end")
@@ -371,13 +375,16 @@ class DeliveryWorkload(BaseWorkload):
         acknowledged = len(lane.acknowledged)
         hidden_s_max = HIDDEN_MARGIN * max(self._options.hidden_ms) / 1000
         has_more, proves_loss = True, False
+        futile_s: defaultdict[str, float] = defaultdict(float)  # since the last progress, by the kind of stall
         while has_more or (lane.has_missing_items and not proves_loss):
             if len(lane.acknowledged) > acknowledged:
                 acknowledged = len(lane.acknowledged)
                 progressed_at = loop.time()
+                futile_s.clear()
             elif loop.time() > progressed_at + STALL_TIMEOUT_S:
-                return False
-            is_due = loop.time() >= deadline
+                return next((stall for stall in futile_s if futile_s[stall] > STALL_TIMEOUT_S / 2), DRAIN_ABANDONED)
+            began_at = loop.time()
+            is_due = began_at >= deadline
             batch = await self._consume_batch(consumer, dead_letters=False, final=True)
             proves_loss = is_due and not isinstance(batch.receipts, PartialReceipts)
             # Polling an empty queue may take a second, so the dead-letter queue comes last.
@@ -386,7 +393,17 @@ class DeliveryWorkload(BaseWorkload):
             if has_more := not batch.is_empty_reply:
                 deadline = max(deadline, loop.time() + hidden_s_max)
             await asyncio.sleep(0 if has_more else DRAIN_POLL_S)
-        return True
+            futile_s[_kind_of_stall(batch, loop.time() - began_at)] += loop.time() - began_at
+        return ""
+
+
+def _kind_of_stall(batch: ReceivedBatch, took_s: float) -> str:
+    """Return why a round of the final reads has brought no new item, if it has brought none."""
+    if not batch.succeeded or 1000 * took_s >= batch.hidden_ms:  # The visibility timeout or the session has ended.
+        return DRAIN_ABANDONED
+    if batch.receipts:
+        return ENDLESS_REDELIVERY if batch.was_ack_answered else DRAIN_ABANDONED
+    return PARTITIONS_WITHHELD if isinstance(batch.receipts, PartialReceipts) else DRAIN_ABANDONED
 
 
 def one_lane_per_shard(context: WorkloadContext, options: DeliveryOptions) -> list[Lane]:

@@ -65,13 +65,40 @@ class ScriptedChannel:
     ],
 )
 async def test_only_an_empty_reply_for_the_whole_lane_proves_a_loss(tmp_path, script, failing_acks, lost, unverified):
-    path = tmp_path / "history"
-    channel = ScriptedChannel(script, failing_acks)
+    result = (await check_final_reads(tmp_path / "history", ScriptedChannel(script, failing_acks))).result
+    assert (result.acknowledged_lost, result.acknowledged_unverified) == (lost, unverified)
+
+
+@pytest.mark.parametrize(
+    ("script", "ack", "violation"),
+    [
+        pytest.param({0: NO_PARTITION}, None, "never gave it all partitions", id="never assigned"),
+        pytest.param({0: NO_PARTITION, 5: NO_REPLY}, None, "", id="never assigned during an outage"),
+        pytest.param({0: ITEM}, 0.1, "kept returning", id="refused although in time"),
+        pytest.param({0: ITEM}, 1.5, "", id="refused because it was late"),
+        pytest.param({0: ITEM}, TenfoldError(Code.NOT_LEADER), "", id="never acknowledged during an outage"),
+    ],
+)
+async def test_only_failed_or_late_requests_excuse_final_reads_that_get_nowhere(tmp_path, script, ack, violation):
+    async def refuse(receipts, *, deadline_s):
+        if isinstance(ack, Exception):
+            raise ack
+        await asyncio.sleep(ack)
+        return list(receipts)
+
+    channel = ScriptedChannel(script, 0)
+    channel.acknowledge = refuse
+    check = await check_final_reads(tmp_path / "history", channel)
+    stalls = [text for text in check.violations if "after healing" in text]  # The script does not hide its item either.
+    assert [violation in text for text in stalls] == [True] * bool(violation)
+    assert check.result.verdict != "ok" and "not drained" in check.undecided[0]
+
+
+async def check_final_reads(path, channel):
     with Recorder(path, make_header(1, {}, {})) as recorder:
         context = WorkloadContext(recorder, [ClientSlot(None, start_task)], 1, 1, 1000.0)
         workload = DeliveryWorkload(context, lambda client: channel, DeliveryOptions(hidden_ms=(1500,)))
         await workload.open()
         await workload._send_batch(workload._new_client(workload._lanes[0], channel, 0), ["0-0.1"])
         await workload.read_back()
-    result = check_delivery(read_history(path), path).result
-    assert (result.acknowledged_lost, result.acknowledged_unverified) == (lost, unverified)
+    return check_delivery(read_history(path), path)
