@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 
 from tenfold.chaos.base.recovery_progress import RecoveryProgress
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.health import CatchUpGoal, changing_shards, first_health_problem, voters_by_shard
+from tenfold.cluster.local.launcher import Condition
 from tenfold.cluster.local.lost_shards import LostShard, describe_lost_shards
 from tenfold.cluster.types import META_SHARD
 from tenfold.proto.gen.meta_pb2 import ShardMap
@@ -40,11 +41,15 @@ class ShardsLost(RecoveryError):
         self.shards = shards
 
 
-async def wait_until_converged(cluster: ClusterHandle, timeout_s: float) -> None:
+class NodeCrashed(RecoveryError):
+    """The cluster cannot recover, because a node has crashed and nothing will start it again."""
+
+
+async def wait_until_converged(cluster: ClusterHandle, timeout_s: float, crashed_nodes: Container[str] = ()) -> None:
     """Wait until all nodes respond, no replica moves, every shard has a leader, and all replicas have caught up.
 
     Raises NotConverged with the remaining problem after `timeout_s` without progress, and ShardsLost as soon as that
-    is certain.
+    is certain. Raises NodeCrashed if one of the `crashed_nodes` is down.
     """
     problem = "no status was received"  # reported if the time is up before the first poll has ended
     goals: dict[str, CatchUpGoal] = {}  # by node: what it must apply; `first_health_problem` fills it in
@@ -62,6 +67,9 @@ async def wait_until_converged(cluster: ClusterHandle, timeout_s: float) -> None
                 statuses = await cluster.status()
                 if lost := cluster.lost_shards(statuses):
                     raise ShardsLost(lost)
+                for status in statuses:
+                    if status.node in crashed_nodes and status.condition is Condition.DOWN:
+                        raise NodeCrashed(f"{status.node} has crashed; see its log")
                 replies = {status.node: status.reply for status in statuses if status.reply is not None}
                 progress.observe({node: reply.replicas for node, reply in replies.items()}, now_s())
                 timeout.reschedule(progress.stalls_at_s)

@@ -128,7 +128,7 @@ def _failed_recoveries(history: History, health: NodeHealth) -> Iterator[Witness
     """Yield the violations of `RECOVERS`. A crash comes first, because it explains the others."""
     events = history.cluster_events
     for event in events:
-        if event.f == CRASHED:  # The event's own time is the end of the run, when the logs are read.
+        if event.f == CRASHED:  # The event's own time is when the log was read.
             yield Witness(event.note or "", guarantee=RECOVERS.name, seen_ns=event.occurred_ns or None)
     for event in events:
         if event.f == QUARANTINED and not _was_damaged(history, event):

@@ -1,8 +1,8 @@
 """Reports violations while a run is still going.
 
-Scenarios, sequences and the comparisons of replicas know their results at once, and record them in the history. An
-*alarm* repeats such an event on the screen. The verdict still comes from the whole history, in which the checkers of
-the workloads and of the nodes' logs may find more.
+The results of scenarios, sequences and comparisons of replicas, and the crash of a node, are known at once and recorded
+in the history. An *alarm* repeats such an event on the screen. The verdict still comes from the whole history, in which
+the checkers of the workloads and of the nodes' logs may find more.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 
 from tenfold.chaos.base.report.markup import shorten
-from tenfold.chaos.selftest.checkers.cluster import COMPARED, REPLICAS_AGREE
+from tenfold.chaos.selftest.checkers.cluster import COMPARED, CRASHED, RECOVERS, REPLICAS_AGREE
 from tenfold.chaos.selftest.checkers.result import Progress
 from tenfold.chaos.selftest.history import CLUSTER, PROBE, SEQUENCE, Event
 from tenfold.chaos.selftest.progress import Notice
@@ -46,6 +46,8 @@ def _violation_in(event: Event) -> tuple[str, str] | None:
         return event.f, event.note or ""
     if event.process == CLUSTER and event.type == "fail" and event.f == COMPARED:
         return REPLICAS_AGREE.name, event.note or ""
+    if event.process == CLUSTER and event.f == CRASHED:
+        return RECOVERS.name, event.note or ""
     if event.process == SEQUENCE and isinstance(event.result, Comparison) and event.result.program is not None:
         step = RecordedStep(event, event.result)
         guarantee = load_service(event.f).transparency.full_name("")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine, Iterable, Sequence
+from collections.abc import Container, Coroutine, Iterable, Sequence
 from contextlib import AsyncExitStack, suppress
 from typing import Any
 
@@ -45,6 +45,7 @@ async def run_under_load(
     reading: Phase = READING_BACK,
     *,
     reads_together: bool = False,
+    crashed_nodes: Container[str] = (),
 ) -> None:
     """Run the workloads until `faults` returns. Then heal the cluster, wait for it to converge, and read back.
 
@@ -55,11 +56,13 @@ async def run_under_load(
     cancellation. If a workload fails, the faults are stopped and its error is raised.
 
     With `reads_together`, the workloads read back at the same time. That suits light ones, which mostly wait.
+    `crashed_nodes` may grow meanwhile, and the cluster is not given time to recover while one of them is down.
     """
     try:
         await _run_until_faults_end(workloads, nemesis, faults, progress, healing_phase(reading))
         progress("all nodes are running; waiting for the replicas to catch up")
-        await wait_with_progress("the replicas", wait_until_converged(cluster, HEAL_TIMEOUT_S), None, progress)
+        converging = wait_until_converged(cluster, HEAL_TIMEOUT_S, crashed_nodes)
+        await wait_with_progress("the replicas", converging, None, progress)
     except RecoveryError as error:
         progress(Notice(f"{error}; reading back what can still be read"))
         progress(reading)

@@ -211,8 +211,8 @@ class _Experiment:
                 recorder = stack.enter_context(Recorder(self._history_path, header, start=self._start_ns))
                 recorder.listeners.append(self._alarms.notice)
                 stack.callback(start_task(record_loop_lag(recorder), "lag").cancel)
-                stack.enter_context(NodeLogs(self._cluster, recorder))
-                self._monitor = RecoveryMonitor(self._cluster, recorder, timeline)
+                stack.enter_context(logs := NodeLogs(self._cluster, recorder))
+                self._monitor = RecoveryMonitor(self._cluster, recorder, timeline, logs)
                 watching = timeline.watching(
                     lambda: self._cluster.node_addresses, recorder.now_ns(), self._cluster.dial
                 )
@@ -370,6 +370,7 @@ class _Experiment:
                         self._progress,
                         reading_phase(self._options),
                         reads_together=self._favours_sequences,
+                        crashed_nodes=self._monitor.crashed_nodes,
                     )
             await run_final_checks(checks, context, self._open_workloads, self._progress)
         except RecoveryError as error:  # recorded, because the verdict comes from the history alone

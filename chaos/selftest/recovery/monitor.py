@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager, nullcontext
 from functools import partial
 from typing import Any
 
-from tenfold.chaos.base.convergence import NotConverged, RecoveryError, ShardsLost, wait_until_converged
+from tenfold.chaos.base.convergence import NodeCrashed, NotConverged, RecoveryError, ShardsLost, wait_until_converged
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
 from tenfold.chaos.base.situations import Situation
 from tenfold.chaos.nemesis.runner import Nemesis
@@ -18,6 +18,7 @@ from tenfold.chaos.selftest.checkers.result import Progress
 from tenfold.chaos.selftest.history import CLUSTER, Recorder
 from tenfold.chaos.selftest.recovery.canary import Canary
 from tenfold.chaos.selftest.recovery.comparison import ReplicaComparer
+from tenfold.chaos.selftest.recovery.node_logs import NodeLogs
 from tenfold.chaos.selftest.recovery.node_watch import NodeWatch
 from tenfold.chaos.selftest.waiting import wait_with_progress
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
@@ -51,7 +52,9 @@ async def _in_background(work: Coroutine[Any, Any, None], name: str) -> AsyncIte
 class RecoveryMonitor:
     """Observes a cluster during an experiment. `timeline` supplies the events of the nodes."""
 
-    def __init__(self, cluster: ClusterHandle, recorder: Recorder, timeline: ClusterTimeline) -> None:
+    def __init__(self, cluster: ClusterHandle, recorder: Recorder, timeline: ClusterTimeline, logs: NodeLogs) -> None:
+        self.crashed_nodes = logs.crashed_nodes
+        self._logs = logs
         self._cluster = cluster
         self._recorder = recorder
         self._comparer = ReplicaComparer(cluster, recorder)
@@ -63,7 +66,10 @@ class RecoveryMonitor:
         """Observe a block that injects faults and heals the cluster, or else raises RecoveryError."""
         try:
             comparing = self._comparer.compare_recovered
-            async with _in_background(comparing(), "compare replicas") if compares_under_load else nullcontext():
+            async with (
+                _in_background(self._logs.watch(), "watch the logs"),
+                _in_background(comparing(), "compare replicas") if compares_under_load else nullcontext(),
+            ):
                 yield
         except RecoveryError:
             await self._record_if_unhealthy()
@@ -104,7 +110,9 @@ class RecoveryMonitor:
 
     async def _record_if_unhealthy(self) -> None:
         try:
-            await wait_until_converged(self._cluster, LAST_CHANCE_S)
+            await wait_until_converged(self._cluster, LAST_CHANCE_S, self.crashed_nodes)
+        except NodeCrashed:
+            pass  # The crash is recorded already.
         except ShardsLost as error:
             self._recorder.record(CLUSTER, "fail", LOST_FOR_GOOD, note=str(error))
         except NotConverged as error:

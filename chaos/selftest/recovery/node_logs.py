@@ -5,6 +5,7 @@ The logs stay open, because a fault may delete a node's directory. `checkers/nod
 
 from __future__ import annotations
 
+import asyncio
 import re
 import time
 from collections.abc import Iterator
@@ -22,6 +23,7 @@ from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.local.node_log import LogReader
 from tenfold.cluster.telemetry.events import NODE_CRASHED
 
+POLL_S = 0.5
 FATAL_SIGNAL = b"Fatal Python error: "
 """It begins the stacks that `faulthandler` logs."""
 NODE_FRAME = re.compile(rb'node/__main__\.py", line \d+ in ')
@@ -76,13 +78,15 @@ def _find_exceptions(log: bytes) -> Iterator[tuple[_LogLine, Raised]]:
 
 
 class NodeLogs:
-    """A context that records, at its end, what the nodes have logged during it."""
+    """A context that records, at its end, what the nodes have logged during it. `watch` records crashes sooner."""
 
     def __init__(self, cluster: ClusterHandle, recorder: Recorder) -> None:
         self._cluster = cluster
         self._recorder = recorder
         self._readers: dict[str, list[LogReader]] = {}
         self._logged: dict[LogReader, bytes] = {}
+        self._recorded_crashes: set[tuple[LogReader, str, datetime | None]] = set()
+        self.crashed_nodes: set[str] = set()
 
     def __enter__(self) -> None:
         self._read_logs()
@@ -97,9 +101,24 @@ class NodeLogs:
         for node, readers in self._readers.items():
             for reader in readers:
                 reader.close()
-                self._record(node, self._logged[reader])
+                self._record_crashes(node, reader)
+                self._record_exceptions(node, self._logged[reader])
             is_complete = not any(reader.has_gap for reader in readers)
             self._recorder.record(CLUSTER, "ok" if is_complete else "info", LOG_READ, node=node)
+
+    async def watch(self) -> None:
+        """Record each crash soon after it is logged, until cancelled."""
+        searched: dict[LogReader, int] = {}  # the length of the complete lines
+        while True:
+            await asyncio.sleep(POLL_S)
+            self._read_logs()
+            for node, readers in self._readers.items():
+                for reader in readers:
+                    log = self._logged[reader]
+                    news = log[searched.get(reader, 0) :]
+                    searched[reader] = log.rfind(b"\n") + 1
+                    if NODE_CRASHED.encode() in news or NODE_FRAME.search(news):
+                        self._record_crashes(node, reader)
 
     def _read_logs(self, _fault: object = None) -> None:
         """Open new logs, and read all of them before further rotations drop their lines."""
@@ -115,11 +134,17 @@ class NodeLogs:
         for reader in self._logged:
             self._logged[reader] += reader.read()
 
-    def _record(self, node: str, log: bytes) -> None:
+    def _record_crashes(self, node: str, reader: LogReader) -> None:
+        """The log is the evidence, because a restart by a fault may hide that a node was down."""
+        for error, timestamp in find_crashes(self._logged[reader]):
+            if (reader, error, timestamp) not in self._recorded_crashes:
+                self._recorded_crashes.add((reader, error, timestamp))
+                self.crashed_nodes.add(node)
+                note, at_ns = f"{node} crashed: {error}", self._time_in_run_ns(timestamp)
+                self._recorder.record(CLUSTER, "fail", CRASHED, node=node, note=note, occurred_ns=at_ns)
+
+    def _record_exceptions(self, node: str, log: bytes) -> None:
         record = self._recorder.record
-        for error, timestamp in find_crashes(log):  # A restart by a fault may have hidden them.
-            at_ns = self._time_in_run_ns(timestamp)
-            record(CLUSTER, "fail", CRASHED, node=node, note=f"{node} crashed: {error}", occurred_ns=at_ns)
         for line, raised in _find_exceptions(log):
             at_ns = self._time_in_run_ns(line.timestamp)
             facts = {"value": raised.traceback, "note": line.event, "error": raised.code.name if raised.code else None}

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from tenfold.chaos.base.convergence import NotConverged, wait_until_converged
+from tenfold.chaos.base.convergence import NodeCrashed, NotConverged, wait_until_converged
 from tests.chaos.nemesis.fake_cluster import FakeCluster
 
 pytestmark = pytest.mark.virtual_time
@@ -90,3 +90,11 @@ async def test_a_failure_names_the_nodes_of_each_shard_that_has_not_recovered():
         await wait_until_converged(cluster, TIMEOUT_S)
     nodes = {shard.id: sorted(replica.node for replica in shard.replicas) for shard in cluster.map.shards}
     assert failure.value.needed_nodes == {shard: names for shard, names in nodes.items() if "n4" in names} != nodes
+
+
+async def test_a_crashed_node_is_not_waited_for_unless_it_runs_again():
+    cluster = FakeCluster()
+    await wait_until_converged(cluster, TIMEOUT_S, crashed_nodes={"n4"})
+    cluster.up.discard("n4")
+    with pytest.raises(NodeCrashed, match="n4 has crashed"):
+        await wait_until_converged(cluster, TIMEOUT_S, crashed_nodes={"n4"})

@@ -20,6 +20,7 @@ def comparison(twin, cluster, program=None):
         ((PROBE, "fail", "kv-durable"), {"note": "lost:\x1b[2J a"}, "violation of kv-durable: lost: [2J a"),
         ((CLUSTER, "fail", "compared"), {"note": "n1 differs"}, "violation of replicas-agree: n1 differs"),
         ((SEQUENCE, "ok", "kv"), comparison(1, 2, Program([], [])), "violation of kv-fault-transparent: the sequence"),
+        ((CLUSTER, "fail", "crashed"), {"note": "n1 crashed"}, "violation of cluster-recovers: n1 crashed"),
         ((SEQUENCE, "ok", "kv"), comparison(1, 1), None),
         ((PROBE, "fail", "kv.put"), {"trial": 1, "call": 1}, None),
         ((PROBE, "info", "kv-durable"), {"note": "no occasion"}, None),
