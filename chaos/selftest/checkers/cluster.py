@@ -2,7 +2,8 @@
 
 They rest on these events of the process `CLUSTER`, each of which has a sentence in its `note`:
 
-compared       `ok` if replicas agreed, `fail` if not, and `info` if those of a healed shard could not be compared
+compared       `ok` if replicas agreed, `fail` if not, and `info` if those of a healed shard could not be compared;
+               `node` is the replica that differs from the others, if that is known
 converged      `ok` if the cluster was healthy in the end, and `fail` if it was still unhealthy after a step timed out;
                there is then an event for each `shard` that had not recovered, if the problem is one of shards
 lost-for-good  some shards can never have a leader again
@@ -121,7 +122,9 @@ def _witness(guarantee: Guarantee, event: Event) -> Witness:
 def _disagreement(event: Event) -> Witness:
     match = SERVICE_OF_DIFFERENCE.search(event.note or "")
     shards = frozenset([event.shard] if event.shard is not None else [])
-    return _witness(REPLICAS_AGREE, event)._replace(service=match[1] if match else "", shards=shards)
+    return _witness(REPLICAS_AGREE, event)._replace(
+        service=match[1] if match else "", shards=shards, node=event.node or ""
+    )
 
 
 def _failed_recoveries(history: History, health: NodeHealth) -> Iterator[Witness]:

@@ -1,19 +1,28 @@
-"""Finds what happened to the shards of a violation: the faults that touched them, and their changes of leader.
+"""Finds what happened to the shards of a violation: their faults, changes of leader, and recoveries of replicas.
 
 Several observers record leaders, at different delays. The earliest record of a term gives the time of its change.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from functools import cached_property
 from itertools import pairwise
 from typing import NamedTuple
 
+from tenfold.chaos.base.situations import Situation
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
 from tenfold.chaos.selftest.checkers.fault_reach import FaultReach
+from tenfold.chaos.selftest.checkers.situations import occurred_ns, situation_events
 from tenfold.chaos.selftest.history import Event, History
 from tenfold.cluster.types import META_SHARD
+
+RECOVERIES: Mapping[str, str] = {
+    Situation.SNAPSHOT_INSTALLED: "installed a snapshot",
+    Situation.RESTART_FROM_STATE: "restarted from its stored state",
+    Situation.TORN_TAIL: "discarded the torn end of its log",
+}
+"""What a node has done in each of these situations."""
 
 
 class LeaderChange(NamedTuple):
@@ -41,6 +50,28 @@ class Disturbances:
             if first_ns <= change.time_ns <= last_ns
             if (change.shard in shards if shards else change.shard != META_SHARD)
         ]
+
+    def last_recovery(self, shards: Collection[int], nodes: Collection[str], last_ns: int) -> Event | None:
+        """Return when one of the nodes had last replaced or repaired its replica of one of the shards."""
+        return next((event for event in reversed(self._recoveries(shards, 0, last_ns)) if event.node in nodes), None)
+
+    def snapshots(self, shards: Collection[int], first_ns: int, last_ns: int) -> list[Event]:
+        """Return, in order, the installations of snapshots between two times."""
+        recoveries = self._recoveries(shards, first_ns, last_ns)
+        return [event for event in recoveries if event.f == Situation.SNAPSHOT_INSTALLED]
+
+    def _recoveries(self, shards: Collection[int], first_ns: int, last_ns: int) -> list[Event]:
+        """One without a shard concerns all shards of its node."""
+        return [
+            event
+            for event in self._situations
+            if event.f in RECOVERIES and first_ns <= occurred_ns(event) <= last_ns
+            if (event.shard is None or event.shard in shards if shards else event.shard != META_SHARD)
+        ]
+
+    @cached_property
+    def _situations(self) -> list[Event]:
+        return situation_events(self._history)
 
     @cached_property
     def _reach(self) -> FaultReach:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from itertools import combinations
 
 from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.selftest.checkers.state_keys import describe_key
@@ -15,16 +14,40 @@ BOOKKEEPING = (FEED_PREFIX, b"fence/", b"session/")
 
 
 def find_disagreements(shard: int, index: int, fingerprints: Mapping[str, StateFingerprint]) -> Iterator[str]:
-    """Describe the first two nodes whose states differ, and each node whose state breaks an invariant."""
+    """Describe the first node whose state differs from the others, and each node whose state breaks an invariant."""
     place = f"shard {shard} at index {index}"
-    for (node, fingerprint), (other_node, other) in combinations(sorted(fingerprints.items()), 2):
-        if fingerprint.keys != other.keys or fingerprint.value_hashes != other.value_hashes:
-            difference = _describe_difference(node, _hashes_by_key(fingerprint), other_node, _hashes_by_key(other))
-            yield f"{node} and {other_node} differ in {place}: {difference}"
-            break
+    if len(groups := _group_by_state(fingerprints)) > 1:
+        others, node = groups[0], groups[1][0]
+        hashes, other_hashes = _hashes_by_key(fingerprints[node]), _hashes_by_key(fingerprints[others[0]])
+        if find_odd_replica(fingerprints):
+            difference = _describe_difference(node, hashes, "", other_hashes)
+            yield f"{node} differs from {', '.join(others[:-1])} and {others[-1]} in {place}: {difference}"
+        else:
+            difference = _describe_difference(node, hashes, others[0], other_hashes)
+            yield f"{others[0]} and {node} differ in {place}: {difference}"
     for node, fingerprint in sorted(fingerprints.items()):
         if fingerprint.broken_invariant:
             yield f"{node} breaks an invariant in {place}: {fingerprint.broken_invariant}"
+
+
+def find_odd_replica(fingerprints: Mapping[str, StateFingerprint]) -> str | None:
+    """Return the first node whose state differs from one that more nodes have than any other, if there is one."""
+    groups = _group_by_state(fingerprints)
+    return groups[1][0] if len(groups) > 1 and len(groups[0]) > len(groups[1]) else None
+
+
+def _group_by_state(fingerprints: Mapping[str, StateFingerprint]) -> list[list[str]]:
+    """Return the groups of nodes that agree, the largest first."""
+    groups: list[list[str]] = []
+    for node, fingerprint in sorted(fingerprints.items()):
+        for group in groups:
+            other = fingerprints[group[0]]
+            if fingerprint.keys == other.keys and fingerprint.value_hashes == other.value_hashes:
+                group.append(node)
+                break
+        else:
+            groups.append([node])
+    return sorted(groups, key=len, reverse=True)
 
 
 def find_wrong_replay(
@@ -57,7 +80,12 @@ def _feed_records(fingerprint: StateFingerprint) -> dict[int, int]:
 
 
 def _describe_problem(has_key: bool, node: str, other_has_key: bool, other_node: str) -> str:
-    return "has different values" if has_key and other_has_key else f"is missing on {other_node if has_key else node}"
+    """`other_node` is empty if it stands for several that agree."""
+    if not has_key:
+        return f"is missing on {node}"
+    if other_has_key:
+        return "has different values" if other_node else f"has another value on {node}"
+    return f"is missing on {other_node}" if other_node else f"exists on {node}, but not on the others"
 
 
 def _hashes_by_key(fingerprint: StateFingerprint) -> dict[bytes, int]:

@@ -78,6 +78,8 @@ class Witness(NamedTuple):
     """The object that it concerns, such as a lock, if a report needs to know that."""
     shards: frozenset[int] = frozenset()
     """The shards that it concerns. By default, those of the operations, or any if one of them has none."""
+    node: str = ""
+    """The node whose replica is wrong, if that is known."""
     needs_no_fault: bool = False
     """Whether a node without any fault has shown it too."""
     is_scripted: bool = False

@@ -15,7 +15,7 @@ from collections.abc import Collection
 from contextlib import aclosing, suppress
 
 from tenfold.chaos.selftest.checkers.cluster import COMPARED
-from tenfold.chaos.selftest.checkers.replicas import find_disagreements, find_wrong_replay
+from tenfold.chaos.selftest.checkers.replicas import find_disagreements, find_odd_replica, find_wrong_replay
 from tenfold.chaos.selftest.history import CLUSTER, Recorder
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.handle import ClusterHandle
@@ -118,9 +118,12 @@ class ReplicaComparer:
         replies = await asyncio.gather(*(self._fetch(node, request) for node in nodes))
         fingerprints = {node: reply for node, reply in zip(nodes, replies, strict=True) if reply.is_complete}
         disagreements = list(find_disagreements(shard, index, fingerprints))
+        odd_node = find_odd_replica(fingerprints)  # If there is one, the first disagreement is about it.
         disagreements += await self._check_replays(shard, nodes, fingerprints)
-        for text in disagreements:
-            self._recorder.record(CLUSTER, "fail", COMPARED, shard=shard, note=text)
+        for position, text in enumerate(disagreements):
+            self._recorder.record(
+                CLUSTER, "fail", COMPARED, shard=shard, node=None if position else odd_node, note=text
+            )
         if len(fingerprints) > 1 and not disagreements:
             note = f"{', '.join(sorted(fingerprints))} agree at index {index}"
             self._recorder.record(CLUSTER, "ok", COMPARED, shard=shard, note=note)

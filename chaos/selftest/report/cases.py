@@ -11,10 +11,11 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import chain, zip_longest
 from typing import NamedTuple, TypeVar
 
-from tenfold.chaos.selftest.checkers.disturbances import LeaderChange
+from tenfold.chaos.selftest.checkers.disturbances import Disturbances, LeaderChange
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
 from tenfold.chaos.selftest.checkers.result import CheckResult, Witness
-from tenfold.chaos.selftest.history import Operation
+from tenfold.chaos.selftest.checkers.situations import occurred_ns
+from tenfold.chaos.selftest.history import Event, Operation
 from tenfold.chaos.selftest.report.node_faults import faults_between, of_nodes
 from tenfold.chaos.selftest.report.services import service_of
 
@@ -41,6 +42,8 @@ class Case(NamedTuple):
     """Those of nodes within the window that touched only other shards."""
     leader_changes: Sequence[LeaderChange]
     """Those within the window."""
+    recoveries: Sequence[Event] = ()
+    """The recoveries of replicas that may have triggered it, in order."""
 
     @property
     def has_open_end(self) -> bool:
@@ -73,10 +76,30 @@ def find_case(witness: Witness, check: CheckResult) -> Case:
             faults.append(fault)
         else:
             others.append(fault)
-    if since_ns is None or seen_ns is None:
-        return Case(witness, calls, shards, since_ns, seen_ns, faults, (), ())
-    changes = disturbances.leader_changes(shards, since_ns, seen_ns) if disturbances else ()
-    return Case(witness, calls, shards, since_ns, seen_ns, faults, faults_between(others, since_ns, seen_ns), changes)
+    case = Case(witness, calls, shards, since_ns, seen_ns, faults, (), ())
+    if since_ns is not None and seen_ns is not None:
+        changes = disturbances.leader_changes(shards, since_ns, seen_ns) if disturbances else ()
+        case = case._replace(other_faults=faults_between(others, since_ns, seen_ns), leader_changes=changes)
+    return case._replace(recoveries=_find_recoveries(case, disturbances)) if disturbances else case
+
+
+def _find_recoveries(case: Case, disturbances: Disturbances) -> list[Event]:
+    """Return the last recovery of the wrong replica, if that is known, and otherwise the snapshots that may matter.
+
+    Those are its shards' within the window, and the last one of each new leader, because clients now see its state.
+    """
+    if case.seen_ns is None:
+        return []
+    if case.witness.node:
+        last = disturbances.last_recovery(case.shards, [case.witness.node], case.seen_ns)
+        return [last] if last else []
+    new_leaders = {(change.shard, change.leader) for change in case.leader_changes}
+    last_snapshots = {
+        (event.shard, event.node): event
+        for event in disturbances.snapshots(case.shards, 0, case.seen_ns)
+        if (event.shard, event.node) in new_leaders or (case.shards and occurred_ns(event) >= (case.since_ns or 0))
+    }
+    return sorted(last_snapshots.values(), key=occurred_ns)
 
 
 def clearest_case(witnesses: Sequence[Witness], check: CheckResult) -> Case:

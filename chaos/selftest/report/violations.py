@@ -12,8 +12,12 @@ from typing import NamedTuple
 
 from tenfold.chaos.base.report.clock import counting_from, shown_s
 from tenfold.chaos.base.report.markup import format_count, shorten
+from tenfold.chaos.base.situations import Situation
+from tenfold.chaos.selftest.checkers.disturbances import RECOVERIES
 from tenfold.chaos.selftest.checkers.guarantees import GuaranteeResult
 from tenfold.chaos.selftest.checkers.result import CheckResult, Witness, one_line
+from tenfold.chaos.selftest.checkers.situations import occurred_ns
+from tenfold.chaos.selftest.history import Event
 from tenfold.chaos.selftest.report.cases import Case, by_turns, clearest_case, ended_ns
 from tenfold.chaos.selftest.report.node_faults import (
     describe_moment,
@@ -34,6 +38,7 @@ STEPS_MIN = 4
 LINES_MIN = 2
 """An explanation always has its sentence and its faults."""
 LEADER_CHANGES_MAX = 4
+RECOVERIES_MAX = 3
 
 
 class Explanation(NamedTuple):
@@ -157,7 +162,7 @@ def _explain(guarantee: str, case: Case, case_count: int) -> Explanation:
 
 
 def _describe_surroundings(case: Case) -> str:
-    """Return sentences on the faults and the changes of leader that touched the shards of a case in its window."""
+    """Return sentences on the faults, changes of leader and recoveries that touched the shards of a case."""
     if case.witness.needs_no_fault:
         return "No fault was involved: a node that had none gave the same reply."
     if case.has_open_end:
@@ -180,4 +185,13 @@ def _describe_surroundings(case: Case) -> str:
         ]
         earlier = [format_count(len(changes) - len(texts), "earlier one")] if len(changes) > len(texts) else []
         sentences.append(f"{'Changes' if len(changes) > 1 else 'Change'} of leader: {'; '.join([*earlier, *texts])}.")
+    if case.recoveries:
+        sentences.append(
+            f"Recoveries of replicas: {'; '.join(map(_describe_recovery, case.recoveries[-RECOVERIES_MAX:]))}."
+        )
     return " ".join(sentences)
+
+
+def _describe_recovery(event: Event) -> str:
+    place = f" of shard {event.shard}" if event.f == Situation.SNAPSHOT_INSTALLED else ""
+    return f"{event.node} {RECOVERIES[event.f]}{place} at {shown_s(occurred_ns(event)):.1f} s"

@@ -31,7 +31,7 @@ async def test_only_a_replica_that_was_changed_differs():
             first_key, _ = next(state.view(service).scan(b"", b""))
             state.view(service).delete(first_key)
         difference, invariant = await compare_under_load(world)
-        assert difference.startswith("n1 and n3 differ in shard 1") and "in the service kv" in difference
+        assert difference.startswith("n3 differs from n1 and n2 in shard 1") and "in the service kv" in difference
         assert difference.endswith("the key 'apple' is missing on n3 (2 differing keys)")
         assert invariant.startswith("n3 breaks an invariant in shard 1")
 

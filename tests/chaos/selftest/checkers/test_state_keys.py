@@ -36,6 +36,25 @@ def test_a_key_is_described_in_words(key, description):
     assert f"{description} is missing on n2" in difference
 
 
+@pytest.mark.parametrize(
+    ("values", "start", "problem"),
+    [
+        ([0, 0, 1], "n3 differs from n1 and n2", "exists on n3, but not on the others"),
+        ([0, 1, 1], "n1 differs from n2 and n3", "is missing on n1"),
+        ([1, 2, 1], "n2 differs from n1 and n3", "has another value on n2"),
+        ([1, 2, 3], "n1 and n2 differ", "has different values"),
+        ([1, 1, 0, 0], "n1 and n3 differ", "is missing on n3"),
+    ],
+)
+def test_the_replica_that_differs_from_the_others_is_named(values, start, problem):
+    fingerprints = {
+        f"n{number}": StateFingerprint(keys=[b"other/key"], value_hashes=[value]) if value else StateFingerprint()
+        for number, value in enumerate(values, 1)
+    }
+    (difference,) = find_disagreements(1, 5, fingerprints)
+    assert difference.startswith(start) and problem in difference
+
+
 def test_a_difference_is_not_blamed_on_a_fault_of_another_shard():
     history = history_with_faults([], "5-6 kill n2; 7-8 pause n3", loads=["kv"])
     history.header.cluster.update(shards=2, replicas={"0": ["n1"], "1": ["n1", "n2"], "2": ["n1", "n3"]})

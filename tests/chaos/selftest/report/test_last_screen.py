@@ -9,15 +9,18 @@ import pytest
 
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
 from tenfold.chaos.nemesis.faults.disk import WIPED_NOTE
+from tenfold.chaos.selftest.checkers.disturbances import Disturbances
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, GuaranteeResult
 from tenfold.chaos.selftest.checkers.result import Witness
 from tenfold.chaos.selftest.history import CLUSTER, INTERRUPTED, NEMESIS, Event
 from tenfold.chaos.selftest.overlaps import withdraw_overlapping
+from tenfold.chaos.selftest.report.cases import find_case
 from tenfold.chaos.selftest.report.experiment_page import write_experiment_report
 from tenfold.chaos.selftest.report.guarantee_table import guarantee_lines_by_service
 from tenfold.chaos.selftest.report.node_faults import count_faults, describe_preceding_faults
 from tenfold.chaos.selftest.report.summary import format_summary
+from tenfold.chaos.selftest.report.violations import explain_violations
 from tenfold.chaos.selftest.verdict import check_history, claiming_only_exercised
 from tests.chaos.base.report.reports import ReportReader, register_history, step
 
@@ -55,6 +58,33 @@ def test_a_run_ends_with_its_services_its_verdict_and_its_page():
 def test_only_a_verbose_run_prints_the_counters(verbose):
     summary = format_summary(check_of(KEPT), verbose=verbose)
     assert "kv-durable" in summary and ("keys checked" in summary) == verbose
+
+
+def snapshot(node, shard, second):
+    return Event(0, int(second * SECOND), CLUSTER, "info", "snapshots_installed", node=node, shard=shard)
+
+
+def test_a_replica_that_differs_is_explained_by_its_own_last_recovery():
+    history = history_of(KEPT)
+    difference = Event(0, 8 * SECOND, CLUSTER, "fail", "compared", node="n3", shard=1, note="n3 differs")
+    others = [snapshot("n3", 1, 2), snapshot("n2", 1, 5), snapshot("n3", 2, 6), snapshot("n3", 1, 9)]
+    history.cluster_events = [*others, snapshot("n3", 1, 4), difference]
+    check = check_history(history, Path("history.jsonl"))
+    (witness,), (explanation,) = check.witnesses(), explain_violations(check)
+    assert re.search(r"Recoveries of replicas: n3 installed a snapshot of shard 1 at [\d.]+ s\.$", explanation.faults)
+    assert find_case(witness, check).recoveries == [snapshot("n3", 1, 4)]
+
+
+def test_a_violation_names_the_snapshots_of_its_window_and_of_a_new_leader():
+    history = history_of(KEPT)
+    leaders = [
+        Event(0, term * 3 * SECOND, CLUSTER, "info", "led", node=f"n{term}", shard=1, term=term) for term in (1, 2)
+    ]
+    relevant = [snapshot("n2", 1, 2), snapshot("n3", 1, 5)]
+    history.cluster_events = [*leaders, *relevant, snapshot("n1", 1, 1), snapshot("n3", 2, 5), snapshot("n1", 1, 9)]
+    witness = Witness("wrong", since_ns=4 * SECOND, seen_ns=8 * SECOND, shards=frozenset([1]))
+    check = replace(check_of(KEPT), disturbances=Disturbances(history))
+    assert find_case(witness, check).recoveries == relevant
 
 
 def test_a_loss_names_its_calls_and_only_the_faults_of_nodes_between_them():
