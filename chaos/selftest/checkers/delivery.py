@@ -14,7 +14,8 @@ take     a consumer receives them, which hides them from other consumers for `hi
 rescue   the same, from the lane's dead-letter queue
 done     the consumer acknowledges them; if it no longer held some, `held` is false and `gone` lists those
 
-A receive without `hidden_ms` comes from a member of a consumer group, whose acknowledgement is an offset commit.
+A receive without `hidden_ms` comes from a member of a consumer group, whose acknowledgement is an offset commit. The
+`result` of a receive may map each item to the epoch in which the member owned its partition.
 
 An operation's `process` is the number of the client, and `invoked` and `completed` are the indexes of its two events in
 the history.
@@ -228,6 +229,7 @@ def _check_lane(all_operations: Sequence[Operation], faults: NodeFaults, destroy
         *breaking(ORDERED, _find_reorderings(accepted, receives, acks)),
         *breaking(DEAD_LETTERS, _find_dead_letter_errors(operations, receives)),
     ]
+    violations = [_with_rebalance(witness) for witness in violations]
     is_drained = _is_drained(operations)
     empty_receives = [operation for operation in operations if _is_final_and_empty(operation)]
     # The witness of a loss ends with the last receive that found the lane empty.
@@ -249,6 +251,17 @@ def _check_lane(all_operations: Sequence[Operation], faults: NodeFaults, destroy
     unverified = len(undelivered) - len(wiped)
     occasions = _count_occasions(sends, receives, acks, faults)
     return _LaneFindings(len(accepted), acknowledged, violations, losses, is_drained, unverified, occasions)
+
+
+def _with_rebalance(witness: Witness) -> Witness:
+    """Add that the group was rebalanced, if the witness has receives of one item in different epochs."""
+    first_epochs: dict[str, int] = {}
+    for receive in witness.operations:
+        for item, epoch in receive.result.items() if isinstance(receive.result, dict) else ():
+            if (first := first_epochs.setdefault(item, epoch)) != epoch:
+                rebalance = f"a rebalance of the group moved its partition between the epochs {first} and {epoch}"
+                return witness._replace(text=f"{witness.text}; {rebalance}")
+    return witness
 
 
 def _find_sequence_gaps(operations: Sequence[Operation]) -> Iterator[Witness]:

@@ -11,7 +11,7 @@ import asyncio
 import itertools
 import re
 import reprlib
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, TypeVar
 
@@ -60,7 +60,7 @@ class CallRecorder:
     def iterated(self, call: TappedCall, items: AsyncIterator[R]) -> AsyncIterator[R]:
         return _Iteration(partial(self.record, call), items)
 
-    async def record(self, call: TappedCall, request: Awaitable[R]) -> R:
+    async def record(self, call: TappedCall, request: Awaitable[R], earlier_items: Sequence[object] = ()) -> R:
         key, *others = call.positional or [""]
         record = partial(self._record, f=call.name, call=next(self._numbers))
         shown_key = key if isinstance(key, str) else self._show(key)
@@ -68,7 +68,7 @@ class CallRecorder:
         try:
             result = await request
         except StopAsyncIteration:
-            record("ok", value="None")
+            record("ok", value=f"no further item, after {self._show(list(earlier_items))}")
             raise
         except TenfoldError as error:
             record("fail" if error.definite else "info", error=error.code.name, note=error.message)
@@ -97,14 +97,18 @@ class CallRecorder:
 
 
 class _Iteration(AsyncIterator[Any]):
-    """Records the wait for each item of a scan or a watch as a call. The last one returns None."""
+    """Records the wait for each item of a scan or a watch as a call. The last one shows all the items."""
 
-    def __init__(self, record: Callable[[Awaitable[Any]], Awaitable[Any]], items: Any) -> None:
+    def __init__(self, record: Callable[[Awaitable[Any], Sequence[object]], Awaitable[Any]], items: Any) -> None:
         self._record = record
         self._items = items
+        self._returned: list[object] = []
 
-    def __anext__(self) -> Awaitable[Any]:
-        return self._record(anext(self._items))
+    async def __anext__(self) -> Any:
+        item = await self._record(anext(self._items), self._returned)
+        if len(self._returned) <= SHOWN_ELEMENTS_MAX:
+            self._returned.append(item)
+        return item
 
     async def aclose(self) -> None:
         await self._items.aclose()

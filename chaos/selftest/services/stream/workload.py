@@ -58,6 +58,10 @@ class Receipt(NamedTuple):
     part: GroupPart
     offset: int
 
+    @property
+    def epoch(self) -> int:
+        return self.part.epoch
+
 
 class LastBatch(NamedTuple):
     """A sender's latest batch, and its position before and after that batch.

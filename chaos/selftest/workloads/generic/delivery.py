@@ -17,7 +17,7 @@ import itertools
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from random import Random
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol, runtime_checkable
 
 from tenfold.chaos.selftest.checkers.delivery import (
     ACKNOWLEDGE,
@@ -61,6 +61,15 @@ CATCH_UP_BATCH = 10
 
 Receipts = Mapping[str, Any]
 """Items in the order of delivery, each with whatever its channel needs to acknowledge it."""
+
+
+@runtime_checkable
+class GroupReceipt(Protocol):
+    """The receipt of a member of a consumer group."""
+
+    @property
+    def epoch(self) -> int:
+        """The epoch of the item's partition, which rises whenever a rebalance gives that to another member."""
 
 
 class PartialReceipts(dict[str, Any]):
@@ -343,7 +352,12 @@ class DeliveryWorkload(BaseWorkload):
             nonlocal receipts
             method = channel.receive_dead_letters if dead_letters else channel.receive
             receipts = await method(lane.name, size, hidden_ms, deadline_s=DEADLINE_S)
-            return {"value": " ".join(receipts)} if receipts else {}
+            fields: dict[str, object] = {"value": " ".join(receipts)} if receipts else {}
+            if epochs := {
+                item: receipt.epoch for item, receipt in receipts.items() if isinstance(receipt, GroupReceipt)
+            }:
+                fields["result"] = epochs
+            return fields
 
         operation = RECEIVE_DEAD_LETTERS if dead_letters else RECEIVE
         completion = await process.call(

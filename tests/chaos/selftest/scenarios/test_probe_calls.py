@@ -62,4 +62,5 @@ async def test_each_item_of_an_iteration_is_a_call_that_shows_no_address(tmp_pat
     with Recorder(tmp_path / "history", make_header(1, {}, {})) as recorder:
         assert len([item async for item in Client(recorder, 1).kv.scan(prefix="a")]) == 1
     shown = [(event.f, event.value) for event in read_history(tmp_path / "history").probes]
-    assert shown == [("kv.scan", value) for value in ("prefix='a'", "<object object>", "prefix='a'", "None")]
+    end = "no further item, after [<object object>]"
+    assert shown == [("kv.scan", value) for value in ("prefix='a'", "<object object>", "prefix='a'", end)]

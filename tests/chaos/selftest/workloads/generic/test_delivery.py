@@ -240,3 +240,11 @@ def test_a_missing_message_is_unverified_if_the_final_reads_were_cut_short_and_o
     history.operations[-1].error = DRAIN_ABANDONED
     result = check_delivery(history, Path("history")).result
     assert (result.verdict, result.acknowledged_lost, result.acknowledged_unverified) == (Verdict.UNKNOWN, 0, 1)
+
+
+@pytest.mark.parametrize("epoch", [3, 4])
+def test_a_redelivery_names_a_rebalance_only_if_the_partition_has_moved(epoch):
+    history = parse_story(f"0-1 send a.1 | 2-3 take a.1 | 4-5 done a.1 | 40-41 take a.1{END}")
+    history.operations[1].result, history.operations[3].result = {"a.1": 3}, {"a.1": epoch}
+    (violation,) = check_delivery(history, Path("history")).violations
+    assert ("a rebalance of the group moved its partition between the epochs 3 and 4" in violation) == (epoch == 4)
