@@ -1,7 +1,7 @@
 """Today's node answers the generated sequences as a node of the last release does.
 
 In `chaos run`, the twin has the same code as the cluster, so an answer that has changed is the same on both sides. Here
-the twin is the release, and there is no fault. Both sides have today's client. Set TEST_SEED to get other steps.
+the twin is the release, and there is no fault. Both sides have today's client. TEST_SEED draws other steps.
 """
 
 import asyncio
@@ -12,7 +12,7 @@ from functools import partial
 
 import pytest
 
-from tenfold import LocalCluster
+from tenfold import LocalCluster, __version__
 from tenfold.chaos.selftest.experiment.artifacts import HISTORY, describe_cluster
 from tenfold.chaos.selftest.history import Recorder, make_header, read_history
 from tenfold.chaos.selftest.sequences.dice import Conditions
@@ -29,7 +29,7 @@ from tests.process.releases import LAST_RELEASE, check_out, run_release
 
 pytestmark = pytest.mark.extended
 
-SEED = zlib.crc32(os.environ.get("TEST_SEED", "").encode())
+SEED = zlib.crc32(os.environ.get("TEST_SEED", __version__).encode())
 SHARDS = 4
 ROUNDS = 10
 STEPS_PER_ROUND = 150
