@@ -28,7 +28,7 @@ export AWS_EC2_METADATA_DISABLED := true
 export PATH := $(PATH):$(CURDIR)/build/ci/bin
 
 .PHONY: help setup demo gate test test-readme test-long test-experiments test-walkthroughs test-adapters test-extended
-.PHONY: test-extended-alone test-newest-python test-lowest test-all programs check release-check coverage times stages
+.PHONY: test-core-alone test-extended-alone test-newest-python test-lowest test-all programs check release-check coverage times stages
 .PHONY: static format-check fmt lint types
 .PHONY: contracts generated proto reference animation site golden transcripts chaos chaos-night sim-night fuzz bench clean
 
@@ -82,6 +82,9 @@ test-readme: $(READY) ## install the wheel outside the checkout, without extras,
 	@echo "test: the README's commands, from the wheel"
 	@$(PYTEST) --stage readme tests/readme --capture no
 
+test-core-alone: $(READY) ## delete the extensions in a copy, and test that the core works there
+	@$(PYTEST) --stage core-alone tests/core_alone
+
 test-experiments: $(READY) ## run the experiments on durability, lock expiry, several hosts and the upgrade from the last release
 	@$(PYTEST) --stage experiments tests/process $(wildcard tests/extensions/*/process)
 
@@ -100,7 +103,7 @@ test-extended: $(READY) ## run more seeds, older releases' data and slow scenari
 test-extended-alone: $(READY) ## run the extended tests that need the whole machine: experiments, upgrades and benchmarks
 	@$(PYTEST) --stage extended-alone
 
-test-all: test test-readme test-experiments test-long test-walkthroughs test-extended test-extended-alone ## run the tests that need no further environment
+test-all: test test-readme test-core-alone test-experiments test-long test-walkthroughs test-extended test-extended-alone ## run the tests that need no further environment
 
 NEWEST := build/ci/venv-$(NEWEST_PYTHON)
 test-newest-python: ## run the quick tests on the newest supported Python
@@ -130,7 +133,7 @@ static: $(READY) ## check format, lint, types, import contracts and generated co
 
 gate: static test test-readme ## run before a commit: the static checks, the quick tests, and the README from the wheel
 
-check: gate test-experiments test-long test-walkthroughs test-adapters ## run everything that a change must pass, as CI does
+check: gate test-core-alone test-experiments test-long test-walkthroughs test-adapters ## run everything that a change must pass, as CI does
 
 RELEASE_TARGETS := site test-extended test-extended-alone test-newest-python test-lowest test-compatibility test-java-go \
   test-real-servers test-stream-processors test-container test-kubernetes

@@ -35,8 +35,8 @@ os.environ["TENFOLD_ALLOW_HOST_SERVERS"] = "1"
 
 HERE = Path(__file__).parent
 
-collect_ignore = ["container", "kubernetes", "languages", "stream_processors"]
-"""These need podman, Kubernetes, Java, Go, Spark or Flink. They run only when named, as in `make test-container`."""
+collect_ignore = ["container", "core_alone", "kubernetes", "languages", "stream_processors"]
+"""These need podman, Kubernetes, Java, Go, Spark or Flink, or run other tests. They run only when named."""
 
 EXPERIMENTS = frozenset({"test_bench", "test_chaos", "test_damage", "test_sql"})
 """Modules of tests/process that put a cluster under load or faults, and need most of the machine."""

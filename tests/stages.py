@@ -15,8 +15,8 @@ def stage_of(path, markers):
     folder = path.split("/")[1]
     if folder in ("container", "kubernetes", "readme"):
         return folder
-    if folder == "stream_processors":
-        return "stream-processors"
+    if folder in ("core_alone", "stream_processors"):
+        return folder.replace("_", "-")
     if folder == "languages":
         return "real-servers" if "real_server" in markers else "java-go"
     if folder == "compatibility" and "compatibility" in markers:

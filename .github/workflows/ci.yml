@@ -20,7 +20,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [gate, test-experiments, test-long, test-walkthroughs, test-adapters]
+        stage: [gate, test-core-alone, test-experiments, test-long, test-walkthroughs, test-adapters]
     timeout-minutes: 60 # Twice what the longest stage needs, with the download of the image and the packages.
     container:
       # The script installs Debian's packages, and some tests need root. In CI, a skipped test fails.
