@@ -413,6 +413,7 @@ def test_a_database_of_an_earlier_release_stays_usable(monkeypatch):
     """The migration counts the existing messages, and a node of that release can still become leader."""
     changes = store.Store.changes
     monkeypatch.setattr(store.Store, "changes", changes[:1])
+    monkeypatch.setattr(store.Store, "batched_migrations", ())
     monkeypatch.setattr(MessageTable, "restore_priorities", lambda *_: None)
     monkeypatch.setattr(MessageTable, "count_attempts", lambda *args: args[-1])
     old = StoreWorld("queue")
@@ -423,6 +424,7 @@ def test_a_database_of_an_earlier_release_stays_usable(monkeypatch):
     old.follower.reset()
     assert run_ops(old, delete(message))[0].found and counts(old, "q") == (1, 0, 0)
     monkeypatch.setattr(store.Store, "changes", changes[:1])
+    monkeypatch.setattr(store.Store, "batched_migrations", ())
     old.leader.reset()
     run_ops(old, send(b"c"))
     monkeypatch.undo()
