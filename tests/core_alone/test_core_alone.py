@@ -11,7 +11,7 @@ from tenfold.cluster.local.node_command import is_node
 from tests.core_alone.core_copy import CoreCopy
 from tests.tidy import tree
 
-QUICK_TESTS_MIN = 4000
+QUICK_TESTS_MIN = 5000
 """Fewer would mean that the copy has lost tests of the core."""
 
 WHERE_THE_CODE_IS = """
@@ -77,4 +77,4 @@ def test_the_benchmark_of_replication_runs(core):
 def test_the_quick_tests_pass(core):
     options = "-n 3 -p tests.stages --stage quick --ignore-slow-files -p no:hypothesispytest"
     summary = core.run("python", "-m", "pytest", *options.split()).splitlines()[-1]
-    assert int(re.search(r"(\d+) passed", summary)[1]) >= QUICK_TESTS_MIN, summary
+    assert int(re.search(r"(\d+) passed", summary)[1]) >= QUICK_TESTS_MIN and "skipped" not in summary, summary

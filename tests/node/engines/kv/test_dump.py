@@ -12,7 +12,7 @@ from tests.node.replication.state_machine.shard_world import ShardWorld, put
 
 async def test_a_dump_leaves_out_the_keys_of_other_services():
     world = ShardWorld(DEFAULT)
-    others = (b"edge-limit/a", b"reported/a", b"{topic}/tenfold-states/a")
+    others = (b"{cache}/0", b"reported/a", b"{topic}/tenfold-states/a")
     world.batch(put(b"kept", b"1"), put(b"short", b"2", ttl_ms=10), *map(put, others))
     source = DumpSource(host=None, replicas=[world], reported_key_prefixes=[b"reported/"])
     records = [(record.key, record.value, record.contract) async for record in dump(source)]
