@@ -318,7 +318,7 @@ class Deliveries(AsyncGenerator[T, None]):
     def _choose_lane(self, worker: Worker) -> _Lane[T]:
         """Return a lane of a consumer whose workers have overlapped. None of those continues another's work."""
         # An item that a `for` statement took from a shared generator stays with that statement, which may have failed.
-        resumed = [lane for lane in self._lanes if lane.worker.looping_function is None and worker.resumes(lane.worker)]
+        resumed = [lane for lane in self._lanes if lane.worker.statement is None and worker.resumes(lane.worker)]
         if orphans := [lane for lane in self._lanes if lane.has_item and lane.worker.has_ended and lane not in resumed]:
             self._endings.note(Ending.UNEXPLAINED)
             for lane in orphans:

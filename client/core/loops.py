@@ -14,15 +14,19 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Collection
+from dis import Bytecode
 from enum import Enum, auto
+from functools import lru_cache
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from opcode import opmap, opname
 from types import CodeType, FrameType
+from typing import NamedTuple
 
 _FINISHES_WITH_ITERATOR = ("END_FOR", "END_ASYNC_FOR", "END_SEND", "POP_ITER", "DELETE_")
 _CLOSES_GENERATOR = ("YIELD_VALUE", "RESUME", "RERAISE")
 _PASSES_ITEMS_ON = ("__next__", "__anext__", "<listcomp>", "<setcomp>", "<dictcomp>")
 _INSTRUCTION_BYTES = 2
+_STATEMENTS_MAX = 64
 _HANDLER_END_INSTRUCTIONS = 3
 """The end of `except ... as error` is POP_EXCEPT, and two more instructions that clear the variable."""
 
@@ -130,6 +134,36 @@ def _ends_handler(frame: FrameType) -> bool:
     """Return whether a frame is discarding an exception that it has handled."""
     latest = frame.f_code.co_code[_offset(frame) :: -_INSTRUCTION_BYTES][:_HANDLER_END_INSTRUCTIONS]
     return any(opname[operation] == "POP_EXCEPT" for operation in latest)
+
+
+class ForStatement(NamedTuple):
+    """A `for` statement in a program's function."""
+
+    code: CodeType
+    offset: int
+    """The position of the instruction that asks for the next item."""
+
+    @classmethod
+    def asking_in(cls, frame: FrameType) -> ForStatement | None:
+        """Return the statement that is asking for an item in this frame, if there is one."""
+        return cls(frame.f_code, _offset(frame)) if instruction_of(frame) == "FOR_ITER" else None
+
+    def is_running_in(self, frame: FrameType) -> bool:
+        """Return whether the frame is inside this statement."""
+        return frame.f_code is self.code and any(frame.f_lasti in span for span in _spans_of(self))
+
+
+@lru_cache(maxsize=_STATEMENTS_MAX)
+def _spans_of(statement: ForStatement) -> tuple[range, ...]:
+    """Return the positions of a statement's instructions."""
+    bytecode = Bytecode(statement.code)
+    end = next(instruction.argval for instruction in bytecode if instruction.offset == statement.offset)
+    body = range(statement.offset, end)
+    # From Python 3.12 on, the handlers of a `try` in the body are at the end of the function, among all others.
+    entries = bytecode.exception_entries  # type: ignore[attr-defined]  # not in typeshed
+    outer = {entry.target for entry in entries if entry.start <= statement.offset < entry.end}
+    handlers = {entry.target for entry in entries if entry.start in body and entry.target >= end} - outer
+    return body, *(range(handler, len(statement.code.co_code)) for handler in handlers)
 
 
 def instruction_of(frame: FrameType) -> str:

@@ -6,7 +6,7 @@ code that cannot be seen from here. All such calls count as one worker, which is
 
 A generator is the only code that can move between workers, and Python lets one of them run it at a time. A request
 that comes through the same generator object as an earlier one therefore *resumes* the earlier worker's loop, whatever
-pool has moved it. The exception is a generator that feeds another thread's `for` statement, which is a second loop.
+pool has moved it. The exception is a generator whose item is still in the body of another thread's `for` statement.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import Future
 from inspect import CO_ASYNC_GENERATOR
-from types import CodeType, FrameType
+from types import FrameType
 from typing import Any
 from weakref import ref
 
-from tenfold.client.core.loops import instruction_of, is_generator
+from tenfold.client.core.loops import ForStatement, is_generator
 
 # This function is in the public C API. Python code has it only from 3.14, as `frame.f_generator`.
 _generator_of = ctypes.PYFUNCTYPE(ctypes.py_object, ctypes.py_object)(("PyFrame_GetGenerator", ctypes.pythonapi))
@@ -49,8 +49,8 @@ class Worker:
 
     is_interrupted = False
     """Whether the worker has stopped waiting, so that it may not have seen the item. Any thread may set this."""
-    looping_function: CodeType | None = None
-    """The thread's function whose `for` statement gets the item from the generators, if there is one."""
+    statement: ForStatement | None = None
+    """The thread's `for` statement that gets the item from the generators, if there is one."""
     _generators: tuple[_GeneratorName, ...] = ()  # through which the request came
     _call: ref[Future[Any]] | None = None  # A failed call's traceback would keep its loops alive.
 
@@ -77,8 +77,8 @@ class Worker:
         for frame in _stack_from(caller):
             if is_generator(frame):
                 worker._generators += (_GeneratorName.of(frame),)
-            elif worker._generators and instruction_of(frame) == "FOR_ITER":
-                worker.looping_function = frame.f_code
+            elif worker._generators and (statement := ForStatement.asking_in(frame)):
+                worker.statement = statement
             elif frame.f_code.co_qualname == "_WorkItem.run":
                 if frame is caller:
                     return cls(None)
@@ -93,10 +93,10 @@ class Worker:
         return is_same_generator and not earlier._is_still_looping()
 
     def _is_still_looping(self) -> bool:
-        if self.looping_function is None or not isinstance(self.runner, threading.Thread):
+        if self.statement is None or not isinstance(self.runner, threading.Thread):
             return False
         innermost = sys._current_frames().get(self.runner.ident or 0)
-        return any(frame.f_code is self.looping_function for frame in _stack_from(innermost))
+        return any(map(self.statement.is_running_in, _stack_from(innermost)))
 
     @property
     def has_ended(self) -> bool:

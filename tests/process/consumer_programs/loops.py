@@ -105,6 +105,12 @@ def main_then_thread(items, process):
     in_thread(process_all, items, process)
 
 
+def statement_then_thread(items, process):
+    for item in islice(items, 2):
+        process(item)
+    in_thread(process_all, items, process)
+
+
 def new_threads(items, process):
     while item := in_thread(next, items, None):
         process(item)
@@ -254,6 +260,7 @@ BLOCKING = {
     "statement, to_thread": moved(statement, to_thread),
     "statement, new threads": moved(statement, new_threads),
     "statement, handed to a thread": moved(statement, main_then_thread),
+    "statement, handed over after a for": moved(statement, statement_then_thread),
     "statement, read in pages": moved(statement, pages),
     "yield from, ThreadPool": moved(delegation, thread_pools),
     "expression, anyio": moved(expression, anyio_threads),

@@ -43,6 +43,7 @@ LOOPS = [
     Row("statement, to_thread", is_complete),
     Row("statement, new threads", is_complete),
     Row("statement, handed to a thread", is_complete, wrong_in="0.11.0"),
+    Row("statement, handed over after a for", is_complete, wrong_in="0.11.0"),
     Row("statement, read in pages", is_complete, wrong_in="0.11.0"),
     Row("yield from, ThreadPool", is_complete, wrong_in="0.11.0"),
     Row("expression, anyio", is_complete, wrong_in="0.11.0"),
