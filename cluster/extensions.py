@@ -47,22 +47,14 @@ class Manifest(NamedTuple):
     engine: str = ""
     command_group: str = ""
     commands: Mapping[str, str] = MappingProxyType({})
-    """Commands outside its own group, such as `chaos test`, and the module of the extension whose `app` has each."""
     node_roles: Mapping[str, str] = MappingProxyType({})
-    """Kinds of targets for faults, such as `table`, and the module of the extension with `find_shards` for each."""
     spellings: Sequence[str] = ()
-    """The names by which a command line may refer to its service, if there are several."""
     python_api: Mapping[str, Any] = MappingProxyType({})
-    """Its page of the reference, if the default does not do. See docs/generate/python_api.py."""
     features: Mapping[str, int] = MappingProxyType({})
-    """The feature flags that a node announces, each with its index in the announcement. A new one takes the next."""
     key_prefixes: Mapping[str, Mapping[str, Any]] = MappingProxyType({})
-    """The parts of the key-value store that it uses, each with the fields of `SystemKeys` (cluster/access/keys.py)."""
     core_workloads: Mapping[str, str] = MappingProxyType({})
     in_every_simulation: bool = False
-    """Whether simulated nodes open its store even if no workload uses it. Changing this changes every seed."""
     separate_workloads: Sequence[str] = ()
-    """Its workloads that `all` leaves out, so that the seeds and the groups of `all` stay those of earlier releases."""
     old_modules: Mapping[str, str] = MappingProxyType({})
 
     @property

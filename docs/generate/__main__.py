@@ -11,6 +11,7 @@ from docs.generate import (
     cli,
     errors,
     excuses,
+    extension_list,
     faults,
     guarantees,
     index,
@@ -42,7 +43,12 @@ def pages() -> dict[str, str]:
         f"reference/{name}": "\n\n".join([NOTICE, *filter(None, blocks)]) + "\n"
         for name, blocks in blocks_by_page.items()
     }
-    for name, update in (("README.md", index.update), ("internals/planted-bugs.md", planted_bugs.update)):
+    updates = {
+        "README.md": index.update,
+        "internals/planted-bugs.md": planted_bugs.update,
+        "../extensions/README.md": extension_list.update,
+    }
+    for name, update in updates.items():
         texts[name] = update((DOCS / name).read_text(encoding="utf-8"))
     return texts
 
@@ -55,7 +61,7 @@ def main(arguments: list[str], directory: Path = DOCS) -> int:
     for name, text in pages().items():
         path = directory / name
         if not arguments:
-            path.parent.mkdir(exist_ok=True)
+            path.parent.mkdir(parents=True, exist_ok=True)
             path.write_text(text, encoding="utf-8")
         elif not path.exists() or path.read_text(encoding="utf-8") != text:
             stale.append(name)

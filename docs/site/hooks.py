@@ -15,7 +15,7 @@ from mkdocs.structure.pages import Page
 
 ROOT = Path(__file__).resolve().parents[2]
 INDEX = "docs/README.md"
-CONTENT = ("*.md", "docs/**/*.md", "docs/images/*", "examples/**/README.md")
+CONTENT = ("*.md", "docs/**/*.md", "docs/images/*", "examples/**/README.md", "extensions/**/README.md")
 LINK = re.compile(r"\[([^\[\]]*)\]\(([^)#\s:]+)[^)\s]*\)")
 """A link's text, and its target without the anchor."""
 
@@ -59,6 +59,7 @@ def on_config(config: MkDocsConfig) -> None:
         {"Services": pages_in_order("docs/services/*.md")},
         {"Reference": [*reference, {"Python API": api}]},
         {"Internals": ["ARCHITECTURE.md", *pages_in_order("docs/internals/*.md", "docs/internals/README.md")]},
+        {"Extensions": ["extensions/README.md", *find_files("extensions/*/**/README.md")]},
     ]
 
 

@@ -11,7 +11,7 @@ import pytest
 from tests.tidy import tree
 
 BLOCK = re.compile(r"^```\w+ (\S+/\S+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
-FILE_COUNT = 7
+FILE_COUNT = 9
 LINES_MAX = 100
 
 

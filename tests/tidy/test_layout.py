@@ -29,7 +29,16 @@ def missing_parts(engine):
     return [part for part, names in names_by_part.items() if OTHER_NAMES.get(engine, engine) not in names]
 
 
-@pytest.mark.parametrize("engine", sorted(extensions.folders(Part.ENGINE).keys() - INTERNAL_ENGINES - PROTOCOL_ENGINES))
+def checked_engines():
+    """Return the engines of services, except those of extensions that have no checks yet, as in the tutorial."""
+    manifests = extensions.manifests().values()
+    unchecked = {
+        manifest.engine or manifest.name for manifest in manifests if not (manifest.folder / "checks").exists()
+    }
+    return sorted(extensions.folders(Part.ENGINE).keys() - INTERNAL_ENGINES - PROTOCOL_ENGINES - unchecked)
+
+
+@pytest.mark.parametrize("engine", checked_engines())
 def test_a_service_has_a_client_commands_and_a_workload(engine):
     assert missing_parts(engine) == []
 

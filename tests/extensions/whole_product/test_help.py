@@ -50,11 +50,12 @@ def test_the_python_api_has_both_names():
 
 @pytest.mark.long
 def test_an_outdated_reference_page_fails_the_check(tmp_path, capsys):
-    assert generator.main([], tmp_path) == 0
-    assert generator.main(["--check"], tmp_path) == 0
-    page = tmp_path / "reference/limits.md"
+    docs = tmp_path / "docs"
+    assert generator.main([], docs) == 0
+    assert generator.main(["--check"], docs) == 0
+    page = docs / "reference/limits.md"
     page.write_text(page.read_text().replace("**4 KiB**", "**8 KiB**"))
-    assert generator.main(["--check"], tmp_path) == 1
+    assert generator.main(["--check"], docs) == 1
     assert "out of date: reference/limits.md;" in capsys.readouterr().err
 
 
