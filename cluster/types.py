@@ -8,6 +8,9 @@ from enum import IntEnum, StrEnum
 META_SHARD = 0
 """The number of the metadata shard. Data shards are numbered from 1."""
 
+SHARD_DATABASE = "txn"
+"""The stored name of the state machine that holds a shard's SQLite database, and of the service that reaches it."""
+
 NODE_PATTERN = re.compile(r"[a-z][a-z0-9-]{0,31}")
 """Valid node names. A name is checked before it becomes part of a path."""
 

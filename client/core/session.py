@@ -119,7 +119,7 @@ class RequestGroup:
         sub_request = call.requests.add(
             shard=self.shard,
             shard_version=shard_version,
-            capability=kind.capability,
+            capability=kind.service,
             mode=kind.mode,
             consistency=kind.consistency,
             body=self.body,

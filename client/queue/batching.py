@@ -18,6 +18,7 @@ from tenfold.client.queue.arguments import USE_QUEUE_SETTING
 from tenfold.client.queue.operations import Message
 from tenfold.client.queue.partitions import PartitionRouter, Route
 from tenfold.client.txn.requests import SharedTransaction
+from tenfold.cluster.types import SHARD_DATABASE
 from tenfold.proto.gen.queue_pb2 import QueueOp, QueueOpResult
 from tenfold.proto.gen.txn_pb2 import TxnOp
 
@@ -45,7 +46,7 @@ class SendBatch(SharedTransaction):
     """
 
     def __init__(self, router: PartitionRouter) -> None:
-        super().__init__("txn", count_max=BATCH_MESSAGES_MAX)  # The node's transaction service receives the batches.
+        super().__init__(SHARD_DATABASE, count_max=BATCH_MESSAGES_MAX)
         self._router = router
 
     def build_ops(self, requests: list[Request]) -> Sequence[TxnOp]:

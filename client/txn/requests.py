@@ -11,6 +11,7 @@ from collections.abc import Sequence
 
 from tenfold.client.core.request import Request, RequestKind, raise_if_error
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.types import SHARD_DATABASE
 from tenfold.proto.gen import node_pb2
 from tenfold.proto.gen.txn_pb2 import TxnAnswer, TxnCommand, TxnOp, TxnResult, TxnResults
 
@@ -70,13 +71,13 @@ class SharedTransaction(RequestKind):
         return results
 
 
-SHARED_TRANSACTION = SharedTransaction("txn", count_max=BATCH_COUNT_MAX)
-STEPS = StepBatch("txn", count_max=BATCH_COUNT_MAX)
+SHARED_TRANSACTION = SharedTransaction(SHARD_DATABASE, count_max=BATCH_COUNT_MAX)
+STEPS = StepBatch(SHARD_DATABASE, count_max=BATCH_COUNT_MAX)
 
 # Queries, by consistency level.
-LINEARIZABLE_QUERY = RequestKind("txn", node_pb2.QUERY, node_pb2.LINEARIZABLE)
-LEASE_QUERY = RequestKind("txn", node_pb2.QUERY, node_pb2.LEASE)
-STALE_QUERY = RequestKind("txn", node_pb2.QUERY, node_pb2.STALE)
+LINEARIZABLE_QUERY = RequestKind(SHARD_DATABASE, node_pb2.QUERY, node_pb2.LINEARIZABLE)
+LEASE_QUERY = RequestKind(SHARD_DATABASE, node_pb2.QUERY, node_pb2.LEASE)
+STALE_QUERY = RequestKind(SHARD_DATABASE, node_pb2.QUERY, node_pb2.STALE)
 
 
 def parse_answer(outcome: QueryOutcome) -> TxnAnswer:

@@ -18,6 +18,7 @@ from tenfold.cluster.local.node_client import NodeClient
 from tenfold.cluster.node_address import member_addresses
 from tenfold.cluster.ports import ChannelBroken
 from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX
+from tenfold.cluster.types import SHARD_DATABASE
 from tenfold.proto.gen import node_pb2
 from tenfold.proto.gen.blob_pb2 import BlobAnswer, BlobObject, BlobQuery
 from tenfold.proto.gen.meta_pb2 import ShardMap
@@ -194,7 +195,7 @@ class ShardReader:
         return node_pb2.SubRequest(
             shard=self.shard,
             shard_version=self._map.shards[self.shard].version,
-            capability="txn",
+            capability=SHARD_DATABASE,
             mode=node_pb2.QUERY,
             body=TxnQuery(op=operation).SerializeToString(),
         )

@@ -21,14 +21,13 @@ from tenfold.cluster.grouping import group_by_key
 from tenfold.cluster.raft import fingerprints, quorum
 from tenfold.cluster.raft.configuration import Configuration
 from tenfold.cluster.raft.mismatch import mismatched_index
+from tenfold.cluster.types import SHARD_DATABASE
 from tenfold.proto.gen import node_pb2
 
 LOG_MISSING = "its log is missing"
 """The reason for quarantining a replica that a node may have held before, but has no log of."""
 HISTORY = "history"
 """The part that is no service's data."""
-DATABASE = "txn"
-"""The service that owns the shard's SQLite database. Only its changes are checked against the old data."""
 
 
 class LogPosition(NamedTuple):
@@ -77,7 +76,7 @@ def find_differences(first: Evidence, second: Evidence) -> set[str]:
         return {HISTORY}
     parts = set()
     if 0 < first.mismatched_index <= second.fitting_index or 0 < second.mismatched_index <= first.fitting_index:
-        parts.add(DATABASE)
+        parts.add(SHARD_DATABASE)  # Only its changes are checked against the old data.
     if shared_positions := first.digests.keys() & second.digests.keys():
         position = max(shared_positions)
         parts.update(service for service, _ in first.digests[position].items() ^ second.digests[position].items())
@@ -128,7 +127,7 @@ class Disagreement(NamedTuple):
         details = [" against ".join(map(join_names, self.sides))]
         nodes_by_index = group_by_key((index, node) for node, index in self.mismatched_indexes.items())
         details += [f"entry {index} does not fit {join_names(nodes)}" for index, nodes in nodes_by_index.items()]
-        services = join_names(["the database" if part == DATABASE else part for part in self.parts])
+        services = join_names(["the database" if part == SHARD_DATABASE else part for part in self.parts])
         kind = "different histories" if HISTORY in self.parts else f"different data in {services}"
         return f"{kind} ({'; '.join(details)})"
 

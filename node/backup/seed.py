@@ -16,6 +16,7 @@ from pathlib import Path
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.raft.configuration import Configuration
 from tenfold.cluster.raft.messages import NOBODY, HardState, SnapshotPoint
+from tenfold.cluster.types import SHARD_DATABASE
 from tenfold.node.backup import own_files
 from tenfold.node.backup.file_format import ShardHeading
 from tenfold.node.engines.database.counters import advance_counters
@@ -99,8 +100,9 @@ class ShardSeeds:
         batch = StateBatch()
         state = ShardState(engine, heading.shard, batch, replica=NOBODY)  # No replica owns the data yet.
         clock_ms = int((self._now_s - INDEX_EPOCH_S) * 1000)
-        # "txn" is the service that owns the shard's SQLite database.
-        advance_counters(state.view("txn"), Participant, point.index, shard_ms=heading.time_ms, clock_ms=clock_ms)
+        advance_counters(
+            state.view(SHARD_DATABASE), Participant, point.index, shard_ms=heading.time_ms, clock_ms=clock_ms
+        )
         advance_producers(state.view("stream"), point.index // INDEXES_PER_PRODUCER)
         data_shard_count = len(self.shard_map.shards) - 1  # Without the metadata shard.
         stamp = Stamp(point.index, point.term, heading.time_ms, int(self._now_s * 1000))

@@ -22,7 +22,7 @@ from tenfold.cluster.raft.fingerprints import Fingerprints
 from tenfold.cluster.raft.log import RaftLog
 from tenfold.cluster.raft.messages import NOBODY, Entry
 from tenfold.cluster.raft.mismatch import mismatched_index
-from tenfold.cluster.types import EntryKind
+from tenfold.cluster.types import SHARD_DATABASE, EntryKind
 from tenfold.node.backup.file_format import BackupWriter, ShardHeading
 from tenfold.node.placement import cluster_map
 from tenfold.node.replication.state_machine.applier import Applier
@@ -197,7 +197,7 @@ class StoppedNode:
 
     def database(self, shard: int) -> ReadView:
         """Return the pages of the shard's SQLite database, as a recovery would save them."""
-        return self._replay(shard, StateBatch()).view("txn")
+        return self._replay(shard, StateBatch()).view(SHARD_DATABASE)
 
     def copy_shard(self, shard: int, writer: BackupWriter) -> None:
         """Add a shard to a backup, with its whole log applied."""

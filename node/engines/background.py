@@ -20,8 +20,9 @@ from google.protobuf.message import Message
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.periodic import until_due
 from tenfold.cluster.telemetry.logged_errors import error_fields
+from tenfold.cluster.types import SHARD_DATABASE
 from tenfold.node.engines.database.database import Execute
-from tenfold.node.engines.database.machine import SqlMachine
+from tenfold.node.engines.database.machine import DatabaseMachine
 from tenfold.node.engines.reset.hook import ResetHook
 from tenfold.node.replication.replica import Replica
 from tenfold.node.replication.tickets import Latch, Proposal
@@ -104,10 +105,9 @@ def query_local_replica(replica: Replica, engine: str, query: Message) -> bytes:
 
     Return the engine's encoded answer, or b"" if the shard has no database.
     """
-    # The shard's SQLite database, which all engines share, belongs to the state machine named "txn".
-    machine = replica.applier.machines.get("txn")
-    view = replica.state.view("txn")
-    if not isinstance(machine, SqlMachine) or not machine.used(view):
+    machine = replica.applier.machines.get(SHARD_DATABASE)
+    view = replica.state.view(SHARD_DATABASE)
+    if not isinstance(machine, DatabaseMachine) or not machine.used(view):
         return b""
     request = TxnQuery(op=TxnOp(layer=engine, body=query.SerializeToString()))  # `layer` selects the engine.
     answer: bytes = machine.query(request, view, replica.applier.time_ms).body
@@ -119,9 +119,9 @@ def local_sql(replica: Replica) -> Execute | None:
 
     Read each result to its end, or close it, before the next `await`.
     """
-    machine = replica.applier.machines.get("txn")
-    view = replica.state.view("txn")
-    return machine.reader(view).sql if isinstance(machine, SqlMachine) and machine.used(view) else None
+    machine = replica.applier.machines.get(SHARD_DATABASE)
+    view = replica.state.view(SHARD_DATABASE)
+    return machine.reader(view).sql if isinstance(machine, DatabaseMachine) and machine.used(view) else None
 
 
 async def commit_locally(
@@ -140,7 +140,7 @@ async def commit_locally(
     request = Request(capability=service, principal=principal, body=command.SerializeToString())
     proposal = Proposal(Latch(), request, command, writes)
     # The leader executes a database command, and replicates its effects.
-    proposal.runs_on_leader = service == "txn"
+    proposal.runs_on_leader = service == SHARD_DATABASE
     proposal.needed_by_reset = needed_by_reset
     replica.propose(proposal)
     try:

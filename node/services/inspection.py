@@ -6,7 +6,7 @@ from tenfold.cluster.access.keys import SYSTEM_PREFIXES
 from tenfold.cluster.limits import KIB, MIB
 from tenfold.cluster.raft.configuration import Configuration
 from tenfold.cluster.raft.messages import Entry
-from tenfold.cluster.types import EntryKind
+from tenfold.cluster.types import SHARD_DATABASE, EntryKind
 from tenfold.node.engines.kv.machine import scan_records
 from tenfold.node.replication.replica import Replica
 from tenfold.proto.gen import entry_pb2, kv_pb2, meta_pb2
@@ -29,7 +29,7 @@ COMMAND_PHRASES = {
     "meta": "change the shard map",
     "redis": "a write to a durable Redis database",
     "stream": "a change to a stream",
-    "txn": "change the shard's database",
+    SHARD_DATABASE: "change the shard's database",
 }
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import cast
 
+from tenfold.cluster.types import SHARD_DATABASE
 from tenfold.node.engines.background import commit_locally
 from tenfold.node.engines.holdings import LEASE_MS_MAX
 from tenfold.node.engines.lock.machine import LockMachine
@@ -53,7 +54,7 @@ def _note_store_holdings(ticket: Ticket, replica: Replica, op: TxnOp, result: by
 async def _run_op(replica: Replica, op: TxnOp) -> bytes:
     """Commit an operation. Its result is empty if it is rejected, as when a transaction has locked its data."""
     command = TxnCommand(ops=[Txn(step=Txn.RUN, ops=[op])])
-    (outcome,) = TxnResults.FromString(await commit_locally(replica, "txn", command)).ops
+    (outcome,) = TxnResults.FromString(await commit_locally(replica, SHARD_DATABASE, command)).ops
     return b"".join(outcome.results)
 
 

@@ -20,6 +20,7 @@ from tenfold.cluster.errors import Code
 from tenfold.cluster.extensions import Part
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.service_specs import NamedOperation
+from tenfold.cluster.types import SHARD_DATABASE
 from tenfold.node.access.resource_names import ResourceNames
 from tenfold.node.faults.details import SHAPE_ELEMENTS_MAX, Details, Outcome, counted, render, render_fields
 from tenfold.proto.gen.kv_pb2 import KvAnswer, KvResult
@@ -133,7 +134,7 @@ def summarize(sub: SubRequest, operation: str, reply: SubReply) -> Outcome:
     if sub.capability == "lock":
         lock_result = LockResult.FromString(reply.body)
         return _summarize_results([lock_result, *lock_result.joined])
-    results = list(TxnResults.FromString(reply.body).ops) if sub.capability == "txn" else []
+    results = list(TxnResults.FromString(reply.body).ops) if sub.capability == SHARD_DATABASE else []
     if operation == "queue.receive" and len(results) == 1 and len(results[0].results) == 1:
         bodies = [message.body for message in QueueOpResult.FromString(results[0].results[0]).messages]
         return Outcome(render(counted(len(bodies), "message"), *bodies), is_empty=not bodies)

@@ -14,7 +14,7 @@ from collections.abc import Iterator, Mapping
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.ports import Clock, ReadView
 from tenfold.cluster.protocols import CATALOGUES
-from tenfold.node.engines.database.machine import SqlMachine
+from tenfold.node.engines.database.machine import DatabaseMachine
 from tenfold.node.engines.kv.machine import KvMachine
 from tenfold.node.faults.node_faults import NodeFaults
 from tenfold.node.faults.tracer import GATE_LAG_MAX_S
@@ -106,7 +106,7 @@ class PastState:
         try:
             answer = machine.query(query, past_view, replica.state.time_ms)
         finally:
-            if isinstance(machine, SqlMachine):
+            if isinstance(machine, DatabaseMachine):
                 machine.reset()  # closes its connection
         if isinstance(answer, TxnAnswer):
             # Drop the list of transactions that were in progress then, or the client would wait for them.

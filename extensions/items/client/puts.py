@@ -13,6 +13,7 @@ from collections.abc import Sequence
 
 from tenfold.client.core.request import Request
 from tenfold.client.txn.requests import BATCH_COUNT_MAX, SharedTransaction
+from tenfold.cluster.types import SHARD_DATABASE
 from tenfold.proto.gen.items_pb2 import ItemOp
 from tenfold.proto.gen.txn_pb2 import TxnOp
 
@@ -50,5 +51,5 @@ class PutBatch(SharedTransaction):
         return [True] * len(requests)
 
 
-PUTS = PutBatch("txn", count_max=BATCH_COUNT_MAX)
-"""The kind that all such puts share. "txn" is the node's transaction service, which receives the batches."""
+PUTS = PutBatch(SHARD_DATABASE, count_max=BATCH_COUNT_MAX)
+"""The kind that all such puts share."""

@@ -38,12 +38,13 @@ import structlog
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.grouping import group_by_key
 from tenfold.cluster.ports import Spawn
+from tenfold.cluster.types import SHARD_DATABASE
 from tenfold.extensions.search.engine.index_protocol import IndexProtocol
 from tenfold.extensions.search.engine.leases import LEASE_S_MAX, Leases
 from tenfold.extensions.search.engine.messages import JsonObject
 from tenfold.extensions.search.engine.refresh_delay import RefreshDelay
 from tenfold.extensions.search.engine.store import DocumentRow, Store
-from tenfold.node.engines.database.machine import SqlMachine
+from tenfold.node.engines.database.machine import DatabaseMachine
 from tenfold.node.replication.replica import Replica
 from tenfold.node.storage.threads import Threads
 
@@ -99,7 +100,7 @@ class Indexer:
     """
 
     def __init__(
-        self, threads: Threads, spawn: Spawn, leases: Leases, folder: Path, replica: Replica, machine: SqlMachine
+        self, threads: Threads, spawn: Spawn, leases: Leases, folder: Path, replica: Replica, machine: DatabaseMachine
     ) -> None:
         self.folder = folder
         self.refresh_delay = RefreshDelay()  # postpones scheduled refreshes under an injected `stale-reads` fault
@@ -134,7 +135,7 @@ class Indexer:
         """Return the replica's rows. They are valid only until the next entry is applied, so not across an await."""
         if self._replica.closed:
             raise TenfoldError(Code.NOT_LEADER)
-        return cast(Store, self._machine.reader(self._replica.state.view("txn")).stores["search"])
+        return cast(Store, self._machine.reader(self._replica.state.view(SHARD_DATABASE)).stores["search"])
 
     def is_open(self, number: int) -> bool:
         """Return whether an index is active and is not damaged. A lagging index does not count."""
@@ -197,7 +198,7 @@ class Indexer:
         """Start the task if the shard has an index."""
         self._start_timer = None
         # An unused database is not opened: an idle node would hold one for each shard.
-        in_use = not self._replica.closed and self._machine.used(self._replica.state.view("txn"))
+        in_use = not self._replica.closed and self._machine.used(self._replica.state.view(SHARD_DATABASE))
         if self._task is None and in_use and self.store().index_versions():
             self._work_pending.set()
             self._task = self._spawn(self._run(), f"search index of shard {self._replica.shard}")

@@ -15,11 +15,12 @@ from typing import cast
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ports import Spawn
+from tenfold.cluster.types import SHARD_DATABASE
 from tenfold.extensions.search.engine.indexer import Indexer
 from tenfold.extensions.search.engine.leases import Leases
 from tenfold.extensions.search.engine.refresh_delay import RefreshDelay
 from tenfold.extensions.search.engine.search_service import SearchService
-from tenfold.node.engines.database.machine import SqlMachine
+from tenfold.node.engines.database.machine import DatabaseMachine
 from tenfold.node.faults.hook import RequestHook
 from tenfold.node.placement.local_shards import LocalShards
 from tenfold.node.replication.replica import Replica
@@ -79,7 +80,7 @@ class NodeIndexers:
 
     def _on_replica_opened(self, replica: Replica) -> None:
         """Attach an indexer and a search service to a replica, if it has a shard database."""
-        machine = cast("SqlMachine | None", replica.applier.machines.get("txn"))  # "txn" is the shard database
+        machine = cast("DatabaseMachine | None", replica.applier.machines.get(SHARD_DATABASE))
         if machine is None:
             return
         folder = self._folder / f"{replica.shard}.{replica.core.replica}"

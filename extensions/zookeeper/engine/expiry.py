@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.types import SHARD_DATABASE
 from tenfold.extensions.zookeeper.engine import TREE_KEY, sessions
 from tenfold.node.engines.background import commit_locally, local_sql
 from tenfold.node.replication.replica import Replica
@@ -16,7 +17,7 @@ async def expire_due(replica: Replica) -> None:
         body = ZkBatch(led_since_ms=replica.clock.since_ms).SerializeToString()
         command = TxnCommand(ops=[Txn(ops=[TxnOp(layer="zookeeper", key=TREE_KEY, body=body)])])
         try:
-            (result,) = TxnResults.FromString(await commit_locally(replica, "txn", command)).ops
+            (result,) = TxnResults.FromString(await commit_locally(replica, SHARD_DATABASE, command)).ops
         except TenfoldError:
             return
         if result.code:

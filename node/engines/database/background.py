@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from tenfold.cluster.types import SHARD_DATABASE
 from tenfold.node.engines.background import BackgroundTasks, commit_locally, log_and_skip_errors, repeat
 from tenfold.node.engines.database.batched_migrations import FEATURE_BATCHED_MIGRATIONS
-from tenfold.node.engines.database.machine import SqlMachine
+from tenfold.node.engines.database.machine import DatabaseMachine
 from tenfold.node.replication.replica import Replica
 from tenfold.proto.gen.txn_pb2 import Txn, TxnCommand
 
@@ -33,12 +34,12 @@ async def complete_migrations(node: HostNode) -> None:
 async def _complete_in_shard(replica: Replica) -> None:
     """Commit empty transactions, each of which carries a batch, for as long as they make progress."""
     previous_commit = 0  # also that of a shard without a database
-    while replica.leading and isinstance(machine := replica.applier.machines.get("txn"), SqlMachine):
-        view = replica.state.view("txn")
+    while replica.leading and isinstance(machine := replica.applier.machines.get(SHARD_DATABASE), DatabaseMachine):
+        view = replica.state.view(SHARD_DATABASE)
         if machine.last_commit(view) == previous_commit or not machine.reader(view).incomplete_migrations():
             return
         previous_commit = machine.last_commit(view)
-        await commit_locally(replica, "txn", TxnCommand(ops=[Txn()]))
+        await commit_locally(replica, SHARD_DATABASE, TxnCommand(ops=[Txn()]))
 
 
 TASKS_CLASS = MigrationTasks

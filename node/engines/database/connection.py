@@ -1,8 +1,8 @@
 """An SQLite connection with a time limit, and the interface of the application that runs on it.
 
-Each shard has an SQLite database, whose Raft state machine is `SqlMachine`. The leader runs operations on a writable
-connection, and replicates the pages that they change as a *delta*. Every replica answers queries on a read-only
-connection. `now_ms` is the shard's replicated clock.
+Each shard has an SQLite database, whose Raft state machine is `DatabaseMachine`. The leader runs operations on a
+writable connection, and replicates the pages that they change as a *delta*. Every replica answers queries on a
+read-only connection. `now_ms` is the shard's replicated clock.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ STEPS_PER_CLOCK_CHECK = 50_000
 
 
 class Application(Protocol):
-    """The code that `SqlMachine` runs over its database. On a node this is `two_phase_commit.Participant`.
+    """The code that `DatabaseMachine` runs over its database. On a node this is `two_phase_commit.Participant`.
 
     Invariant: its methods change nothing but their database, so a transaction that failed can be run again. Only the
     leader runs operations and nothing is replayed, so they may use time and randomness.

@@ -25,6 +25,7 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.extensions import Part
 from tenfold.cluster.ports import ReadView
 from tenfold.cluster.service_specs import SERVICE_SPECS, STORE_NAMES
+from tenfold.cluster.types import SHARD_DATABASE
 from tenfold.node.engines.database import discards
 from tenfold.node.engines.database.batched_migrations import CREATE_POSITIONS, BatchedMigration
 from tenfold.node.engines.database.migrations import (
@@ -40,7 +41,7 @@ from tenfold.node.engines.database.outbox import OutboxReader
 from tenfold.node.engines.database.wipe import SELECT_TABLES, delete_rows
 from tenfold.proto.gen.txn_pb2 import Txn, TxnAnswer, TxnOp, TxnQuery
 
-log = structlog.get_logger("sql")
+log = structlog.get_logger("database")
 
 Execute = Callable[..., Any]
 """`apsw.Connection.execute`. The types in a row depend on the SQL, which the type checker cannot see."""
@@ -127,7 +128,7 @@ class Database:
         self.puts: list[tuple[str, bytes, bytes]] = []
         """Commands for the shard's other state machines, as (service, key, body). They go into the same log entry."""
         self.view_of: Callable[[str], ReadView]
-        """Returns the applied state of one of those state machines. `SqlMachine` sets this."""
+        """Returns the applied state of one of those state machines. `DatabaseMachine` sets this."""
         self.written_bytes = 0
         """The bytes of large rows written since the last dry run began. Stores add theirs."""
         self.outbox_reader = OutboxReader(self.sql)
@@ -139,7 +140,7 @@ class Database:
         self._may_need_migration = True
         self._now_ms = 0  # the time of the running operation
         self.sql(CREATE_VERSION_TABLE)
-        migrate(connection, "txn", (self.schema,))  # "txn" is the stored name of this class's own schema.
+        migrate(connection, SHARD_DATABASE, (self.schema,))
         self._open_stores(connection)
 
     def _open_stores(self, connection: apsw.Connection) -> None:
@@ -151,7 +152,7 @@ class Database:
         tables = list_tables(connection)
         applied = list_applied(self.sql)
         own_scripts = (self.schema, CREATE_VERSION_TABLE, CREATE_POSITIONS, discards.CREATE_TABLE)
-        self._claims = dict.fromkeys(names_created_by(*own_scripts), "txn")
+        self._claims = dict.fromkeys(names_created_by(*own_scripts), SHARD_DATABASE)
 
         def precedence(name: str) -> tuple[bool, bool, str]:
             is_new = not SERVICE_SPECS[name].has_released_tables
@@ -170,7 +171,7 @@ class Database:
                 self.stores[name] = store_class(connection)
             except Exception as error:
                 self._unusable_reasons[name] = f"{type(error).__name__}: {error}"[:REASON_CHARS_MAX]
-                log.error("a SQLite-backed service cannot be used", layer=name, exc_info=error)
+                log.error("a SQLite-backed service cannot be used", service=name, exc_info=error)
 
     def store(self, name: str) -> StoreProtocol:
         """Return the store `name`. Raises UNKNOWN_CAPABILITY if it does not exist or could not be opened."""
@@ -297,7 +298,7 @@ class Database:
 
     def find_orphaned_rows(self) -> str:
         """Describe a table that has rows although its store is not installed, or return "" if there is none."""
-        missing = sorted(list_applied(self.sql) - STORE_NAMES - self._migration_names - {"txn"})
+        missing = sorted(list_applied(self.sql) - STORE_NAMES - self._migration_names - {SHARD_DATABASE})
         if not missing:
             return ""
         for (table,) in self.sql(SELECT_TABLES).fetchall():

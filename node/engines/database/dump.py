@@ -9,10 +9,11 @@ from tenfold.client.dump import Record
 from tenfold.cluster import extensions
 from tenfold.cluster.extensions import Part
 from tenfold.cluster.service_specs import SERVICE_SPECS, STORE_NAMES
+from tenfold.cluster.types import SHARD_DATABASE
 from tenfold.node.engines.database.database import Database, Execute
 from tenfold.node.engines.database.migrations import list_applied, list_user_tables
 from tenfold.node.engines.dump_source import DumpSource, key_text, plain, read_bounded
-from tenfold.node.engines.reset.shards import DATABASE_SERVICE, database_machine
+from tenfold.node.engines.reset.shards import database_machine
 
 STORES = [
     name
@@ -25,7 +26,7 @@ async def dump(source: DumpSource) -> AsyncIterator[Record]:
     """Yield the rows that a reset would delete. The resource is the table, and the key is the primary key."""
     for replica in source.replicas if STORES else ():
         machine = database_machine(replica)
-        view = replica.state.view(DATABASE_SERVICE)
+        view = replica.state.view(SHARD_DATABASE)
         if machine.used(view):
             for record in list(_read_stores(machine.reader(view))):  # The reader does not outlast an `await`.
                 yield record

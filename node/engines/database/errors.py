@@ -15,7 +15,7 @@ from google.protobuf.message import DecodeError
 from tenfold.cluster.errors import Code, InvalidArgument, TenfoldError, invalid
 from tenfold.proto.gen.txn_pb2 import TxnResult
 
-log = structlog.get_logger("sql")
+log = structlog.get_logger("database")
 
 TIME_LIMIT_S = 0.5
 """How long one operation or query may block its node: half of the time after which other nodes take over."""

@@ -30,7 +30,7 @@ from tenfold.node.engines.database.pages import PageStore
 from tenfold.proto.gen.entry_pb2 import Ran
 from tenfold.proto.gen.txn_pb2 import Txn, TxnCommand, TxnResult, TxnResults
 
-log = structlog.get_logger("sql")
+log = structlog.get_logger("database")
 
 SHARED_TIME_LIMIT_S = 0.1
 """The time limit of an operation that shares a transaction. One that exceeds it is run again on its own."""

@@ -39,14 +39,14 @@ from tenfold.proto.gen.txn_pb2 import TxnAnswer, TxnCommand, TxnQuery
 
 T = TypeVar("T")
 
-log = structlog.get_logger("sql")
+log = structlog.get_logger("database")
 
 DEFAULT_LONG_POLLS_MAX = 1000
 REPORTED_PROBLEMS_MAX = 3
 """How many rows of a failed integrity check are quoted in the assertion."""
 
 
-class SqlMachine:
+class DatabaseMachine:
     """One replica of a shard database. It implements `LeaderExecutedMachine`, which dictates most method names.
 
     `clock` and `random` default to those of the system. `long_poll_limit` is shared by all shards of a node.

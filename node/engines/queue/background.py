@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.types import SHARD_DATABASE
 from tenfold.node.engines.background import BackgroundTasks, commit_locally, local_sql, log_and_skip_errors, repeat
 from tenfold.node.engines.queue.retention import find_queues_to_expire
 from tenfold.node.replication.replica import Replica
@@ -47,7 +48,9 @@ async def _expire_in_shard(node: HostNode, replica: Replica) -> None:
 async def _expire_batch(replica: Replica, queue: str) -> bool:
     """Delete a batch of a queue's expired messages, and return whether there may be more."""
     op = TxnOp(layer="queue", key=queue.encode(), body=QueueOp(kind=QueueOp.EXPIRE, queue=queue).SerializeToString())
-    (result,) = TxnResults.FromString(await commit_locally(replica, "txn", TxnCommand(ops=[Txn(ops=[op])]))).ops
+    (result,) = TxnResults.FromString(
+        await commit_locally(replica, SHARD_DATABASE, TxnCommand(ops=[Txn(ops=[op])]))
+    ).ops
     if result.code:
         raise TenfoldError(Code(result.code), result.message)
     return QueueOpResult.FromString(result.results[0]).left

@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from tenfold.cluster import extensions
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.extensions import Part
-from tenfold.node.engines.database.machine import SqlMachine
+from tenfold.node.engines.database.machine import DatabaseMachine
 from tenfold.node.engines.reset.hook import NotExaminable, ResetHook
 from tenfold.node.replication.replica import Replica
 from tenfold.proto.gen.dump_pb2 import FindDataReply
@@ -25,7 +25,7 @@ def find_data_in_shard(replica: Replica) -> set[str]:
     kinds = set()
     for name, machine in replica.applier.machines.items():
         view = replica.state.view(name)
-        if isinstance(machine, SqlMachine):
+        if isinstance(machine, DatabaseMachine):
             if machine.used(view):
                 database = machine.reader(view)
                 if database.unusable:

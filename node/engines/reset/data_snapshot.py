@@ -16,13 +16,13 @@ from tenfold.cluster import extensions
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.extensions import Part
 from tenfold.cluster.limits import MIB
-from tenfold.cluster.types import META_SHARD
+from tenfold.cluster.types import META_SHARD, SHARD_DATABASE
 from tenfold.node.engines.database.saved_tables import read_rows
 from tenfold.node.engines.holdings import LEASE_MS_MAX
 from tenfold.node.engines.host import EngineHost
 from tenfold.node.engines.reset.contents import find_data_in_machine
 from tenfold.node.engines.reset.hook import Lifetime, NotRestorable, SavedState
-from tenfold.node.engines.reset.shards import DATABASE_SERVICE, commit_as_leader, database_machine
+from tenfold.node.engines.reset.shards import commit_as_leader, database_machine
 from tenfold.node.engines.reset.survey import ShardSurvey
 from tenfold.node.engines.two_phase_commit.participant import Participant
 from tenfold.node.engines.two_phase_commit.recovery import finish_now
@@ -122,7 +122,7 @@ def _save_shard(replica: Replica, surveyors: Sequence[ModuleType], lifetime: Lif
     survey = ShardSurvey(replica, lifetime, wall_ms)
     for surveyor in surveyors:
         surveyor.survey(survey)
-    unsupported = replica.applier.machines.keys() - survey.rows_by_machine.keys() - {DATABASE_SERVICE, META_SERVICE}
+    unsupported = replica.applier.machines.keys() - survey.rows_by_machine.keys() - {SHARD_DATABASE, META_SERVICE}
     if unsaved := [name for name in unsupported if find_data_in_machine(replica, name)]:
         raise NotRestorable(f"these services have no snapshots: {', '.join(sorted(unsaved))}")
     saved = SavedShard([], [])
@@ -143,7 +143,7 @@ def _read_batches(replica: Replica, survey: ShardSurvey) -> Iterator[TableRows |
         for batch in in_batches(rows):
             yield RestoredRows(machine=name, keys=[key for key, _ in batch], values=[value for _, value in batch])
     machine = database_machine(replica)
-    view = replica.state.view(DATABASE_SERVICE)
+    view = replica.state.view(SHARD_DATABASE)
     if machine.used(view):
         database: Participant = machine.reader(view)
         if database.unusable:
@@ -160,7 +160,7 @@ async def _restore_tables(replica: Replica, batches: list[TableRows]) -> None:
     for group in in_batches((step, step.restored.rows) for step in steps):
         remaining = [step for step, _ in group]
         while remaining:
-            reply = await commit_as_leader(replica, replica.core.term, DATABASE_SERVICE, TxnCommand(ops=remaining))
+            reply = await commit_as_leader(replica, replica.core.term, SHARD_DATABASE, TxnCommand(ops=remaining))
             results = TxnResults.FromString(reply).ops
             for result in results:
                 if result.code:

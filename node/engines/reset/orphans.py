@@ -10,7 +10,8 @@ from pathlib import Path
 
 from tenfold.cluster import extensions
 from tenfold.cluster.extensions import Part
-from tenfold.node.engines.reset.shards import DATABASE_SERVICE, database_machine
+from tenfold.cluster.types import SHARD_DATABASE
+from tenfold.node.engines.reset.shards import database_machine
 from tenfold.node.replication.replica import Replica
 
 OWN_FILES_ENGINE = "postgres"
@@ -31,5 +32,5 @@ def find_orphaned_files(node_directory: Path) -> str:
 def find_orphaned_rows(replica: Replica) -> str:
     """Return what `Database.find_orphaned_rows` does for a shard."""
     machine = database_machine(replica)
-    view = replica.state.view(DATABASE_SERVICE)
+    view = replica.state.view(SHARD_DATABASE)
     return machine.reader(view).find_orphaned_rows() if machine.used(view) else ""

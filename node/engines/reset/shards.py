@@ -26,8 +26,9 @@ from google.protobuf.message import Message
 
 from tenfold.cluster.access.keys import KEPT_KEY_PREFIXES
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.types import SHARD_DATABASE
 from tenfold.node.engines.background import commit_locally
-from tenfold.node.engines.database.machine import SqlMachine
+from tenfold.node.engines.database.machine import DatabaseMachine
 from tenfold.node.engines.database.pages import HEADER_KEY
 from tenfold.node.engines.reset.hook import ResetHook
 from tenfold.node.replication.replica import Replica
@@ -35,7 +36,6 @@ from tenfold.node.replication.state_machine.wipe import RESET_SERVICE, has_compl
 from tenfold.proto.gen.reset_pb2 import ShardWipe, ShardWipeResult, WipeShardsRequest
 from tenfold.proto.gen.txn_pb2 import DatabaseWipe, InFlight, Txn, TxnCommand, TxnResults
 
-DATABASE_SERVICE = "txn"
 BATCH_BYTES = 2 << 20
 """How much one log entry may delete from each state machine."""
 BATCH_ROWS_MAX = 1000
@@ -98,7 +98,7 @@ class ShardWiper:
         commit = await _delete_all_rows(replica, term, wipe)
         self._empty_databases.pop(replica.shard, None)
         # The database is known to be empty only if nothing was committed after the last batch.
-        if database_machine(replica).last_commit(replica.state.view(DATABASE_SERVICE)) <= commit:
+        if database_machine(replica).last_commit(replica.state.view(SHARD_DATABASE)) <= commit:
             in_flight = self._read_in_flight(replica)
             all_skipped = previous.skipped_entries | entries_to_skip
             self._empty_databases[replica.shard] = EmptyDatabase(_database_header(replica), all_skipped, in_flight)
@@ -112,19 +112,19 @@ class ShardWiper:
         if header is None:
             return InFlight()
         in_flight: InFlight = (
-            database_machine(replica).reader(replica.state.view(DATABASE_SERVICE)).in_flight(replica.shard)
+            database_machine(replica).reader(replica.state.view(SHARD_DATABASE)).in_flight(replica.shard)
         )
         return in_flight
 
 
-def database_machine(replica: Replica) -> SqlMachine:
+def database_machine(replica: Replica) -> DatabaseMachine:
     """Return the state machine that holds the shard database."""
-    return cast(SqlMachine, replica.applier.machines[DATABASE_SERVICE])
+    return cast(DatabaseMachine, replica.applier.machines[SHARD_DATABASE])
 
 
 def _database_header(replica: Replica) -> bytes | None:
     """Return a value that changes with every commit to the shard database, or None if it was never used."""
-    return replica.state.view(DATABASE_SERVICE).get(HEADER_KEY)
+    return replica.state.view(SHARD_DATABASE).get(HEADER_KEY)
 
 
 async def _delete_all_rows(replica: Replica, term: int, wipe: DatabaseWipe) -> int:
@@ -134,7 +134,7 @@ async def _delete_all_rows(replica: Replica, term: int, wipe: DatabaseWipe) -> i
     """
     while True:
         command = TxnCommand(ops=[Txn(step=Txn.WIPE, wipe=wipe)])
-        (result,) = TxnResults.FromString(await commit_as_leader(replica, term, DATABASE_SERVICE, command)).ops
+        (result,) = TxnResults.FromString(await commit_as_leader(replica, term, SHARD_DATABASE, command)).ops
         if result.code and wipe.rows_max == 1:
             raise TenfoldError(Code(result.code), result.message)
         if result.code:

@@ -14,8 +14,9 @@ from typing import TYPE_CHECKING, NamedTuple, cast
 from tenfold.cluster.errors import SHOWN_NAME_CHARS_MAX, TenfoldError
 from tenfold.cluster.formats.counts import format_count
 from tenfold.cluster.telemetry.deliveries import BacklogCause, BacklogKind
+from tenfold.cluster.types import SHARD_DATABASE
 from tenfold.node.engines.database.discards import list_discards
-from tenfold.node.engines.database.machine import SqlMachine
+from tenfold.node.engines.database.machine import DatabaseMachine
 from tenfold.node.engines.host import HostNode
 from tenfold.node.replication.replica import Replica
 from tenfold.proto.gen import meta_pb2
@@ -56,9 +57,9 @@ class Backlogs:
         return reply
 
     def _report_shard(self, replica: Replica, reply: StatusReply) -> None:
-        machine = replica.applier.machines.get("txn")
-        view = replica.state.view("txn")
-        if not isinstance(machine, SqlMachine) or not machine.used(view) or not replica.clock.running:
+        machine = replica.applier.machines.get(SHARD_DATABASE)
+        view = replica.state.view(SHARD_DATABASE)
+        if not isinstance(machine, DatabaseMachine) or not machine.used(view) or not replica.clock.running:
             return
         now_ms = replica.clock.time_ms
 

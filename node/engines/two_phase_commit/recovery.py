@@ -8,8 +8,8 @@ A *cleanup* is a task that finishes one kind of work in one shard. Sweeps do not
 each primary have their own, so a shard that is down holds up only the work that needs it.
 
 An *outbox entry* is an operation that one shard has enqueued for another. A *decision* is the stored outcome of a
-two-phase commit (see participant.py). A shard has several state machines: its SQLite database (`SqlMachine`), which
-every sweep checks, and others such as that of streams, which only a *full* sweep checks.
+two-phase commit (see participant.py). A shard has several state machines: its SQLite database (`DatabaseMachine`),
+which every sweep checks, and others such as that of streams, which only a *full* sweep checks.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from tenfold.cluster.periodic import until_due, wait_until_due
 from tenfold.cluster.ports import ReadView
 from tenfold.cluster.telemetry.deliveries import BacklogKind
 from tenfold.cluster.telemetry.logged_errors import error_fields
-from tenfold.node.engines.database.machine import SqlMachine
+from tenfold.node.engines.database.machine import DatabaseMachine
 from tenfold.node.engines.host import HostNode
 from tenfold.node.engines.two_phase_commit.backlogs import Backlogs
 from tenfold.node.replication.replica import Replica
@@ -150,7 +150,7 @@ async def sweep_once(
         if not replica.leading:
             continue
         for service, machine in replica.applier.machines.items():
-            is_checked = isinstance(machine, SqlMachine) or (full and hasattr(machine, "has_open_transactions"))
+            is_checked = isinstance(machine, DatabaseMachine) or (full and hasattr(machine, "has_open_transactions"))
             if not is_checked:
                 continue
             observation = _observe(machine, replica, observations.get((shard, service)))
@@ -183,7 +183,7 @@ def _observe(machine: StateMachine, replica: Replica, previous: Observation | No
 def _list_unfinished_work(machine: StateMachine, replica: Replica) -> dict[Work, int]:
     """Return each piece of unfinished work, with the number of sweeps that must find it before cleanup."""
     view = replica.state.view(machine.name)
-    if not isinstance(machine, SqlMachine):
+    if not isinstance(machine, DatabaseMachine):
         has_work = cast(ReportsUnfinishedWork, machine).has_open_transactions(view)
         return {Work(Kind.OPEN_TRANSACTIONS): FULL_SWEEPS_BEFORE_CLEANUP} if has_work else {}
     if not machine.used(view):
@@ -242,7 +242,7 @@ async def finish_now(replica: Replica, get_client: GetClient) -> bool:
     """
     had_work = False
     for service, machine in list(replica.applier.machines.items()):
-        is_database = isinstance(machine, SqlMachine)
+        is_database = isinstance(machine, DatabaseMachine)
         if not is_database and not hasattr(machine, "has_open_transactions"):
             continue
         unfinished = _list_unfinished_work(machine, replica)

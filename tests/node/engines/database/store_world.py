@@ -13,7 +13,7 @@ from tenfold.client.txn.requests import LEASE_QUERY, LINEARIZABLE_QUERY, STALE_Q
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.ring.ring import shard_of
-from tenfold.node.engines.database.machine import SqlMachine
+from tenfold.node.engines.database.machine import DatabaseMachine
 from tenfold.node.engines.two_phase_commit.participant import Participant
 from tenfold.proto.gen.node_pb2 import SubReply
 from tenfold.proto.gen.txn_pb2 import Txn, TxnCommand, TxnOp, TxnQuery, TxnResult, TxnResults
@@ -37,8 +37,8 @@ class StoreWorld:
     def __init__(self, store_name):
         self.store_name = store_name
         self.now_ms = 1_000_000
-        self.leader = SqlMachine("txn", Participant)
-        self.follower = SqlMachine("txn", Participant)
+        self.leader = DatabaseMachine("txn", Participant)
+        self.follower = DatabaseMachine("txn", Participant)
         self.leader_view = MemoryView()
         self.follower_view = MemoryView()
 

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from tenfold.node.engines.database import batched_migrations
-from tenfold.node.engines.database.machine import SqlMachine
+from tenfold.node.engines.database.machine import DatabaseMachine
 from tenfold.node.engines.database.saved_tables import insert_rows, read_rows
 from tenfold.node.engines.queue import groups
 from tenfold.node.engines.two_phase_commit.participant import Participant
@@ -22,7 +22,7 @@ def small_batches(monkeypatch):
 def test_an_index_waits_for_the_upgrade_and_grows_by_a_batch_per_commit():
     is_upgraded = False
     world = StoreWorld("queue")
-    world.leader = SqlMachine("txn", Participant, all_support=lambda _: is_upgraded)
+    world.leader = DatabaseMachine("txn", Participant, all_support=lambda _: is_upgraded)
 
     def follower():
         return world.follower.reader(world.follower_view)

@@ -8,7 +8,7 @@ import pytest
 from tenfold.client.queue import op
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node.engines.database.deltas import DELTA_HEADER, PAGE_BYTES, ZERO_PAGE, DeltaMismatch, encode
-from tenfold.node.engines.database.machine import SqlMachine
+from tenfold.node.engines.database.machine import DatabaseMachine
 from tenfold.node.engines.database.pages import HEADER, PAGE_KEY, AppliedPages
 from tenfold.node.engines.queue import store
 from tenfold.proto.gen.queue_pb2 import QueueOp, QueueQuery, QueueStates
@@ -72,8 +72,8 @@ class World:
     """A leader and a follower that run `Notes`."""
 
     def __init__(self, clock=None):
-        self.leader = SqlMachine("notes", Notes, clock)
-        self.follower = SqlMachine("notes", Notes)
+        self.leader = DatabaseMachine("notes", Notes, clock)
+        self.follower = DatabaseMachine("notes", Notes)
         self.leader_view = MemoryView()
         self.follower_view = MemoryView()
 
@@ -213,7 +213,7 @@ def test_sql_takes_time_and_randomness_from_the_node():
     statement = "SELECT random(), hex(randomblob(4)), unixepoch('now')"
     rows = set()
     for _ in range(2):
-        machine = SqlMachine("notes", Notes, Clock(), random.Random(7))
+        machine = DatabaseMachine("notes", Notes, Clock(), random.Random(7))
         rows.add(query(machine, MemoryView(), lambda sql: sql(statement).fetchone()))
     assert len(rows) == 1 and rows.pop()[2] == 5
 
@@ -343,8 +343,8 @@ def test_small_changes_to_many_pages_give_a_small_delta(pages, bytes_max):
 def test_first_page_is_in_every_delta_only_while_an_old_replica_needs_its_counter():
     cluster = SimpleNamespace(is_upgraded=True)
     leader_view, reader_view = MemoryView(), MemoryView()
-    leader = SqlMachine("notes", Notes, all_support=lambda _: cluster.is_upgraded)
-    reader = SqlMachine("notes", Notes)
+    leader = DatabaseMachine("notes", Notes, all_support=lambda _: cluster.is_upgraded)
+    reader = DatabaseMachine("notes", Notes)
     for count, (is_upgraded, has_first_page) in enumerate(
         [(True, True), (True, False), (False, True), (False, True)], 1
     ):

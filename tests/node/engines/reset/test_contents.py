@@ -6,7 +6,7 @@ import apsw
 import pytest
 
 from tenfold.cluster.errors import TenfoldError
-from tenfold.node.engines.database.machine import SqlMachine
+from tenfold.node.engines.database.machine import DatabaseMachine
 from tenfold.node.engines.reset.contents import find_data_in_shard, find_data_outside_shards
 from tenfold.node.engines.reset.data_snapshot import _save_shard
 from tenfold.node.engines.reset.hook import Lifetime, NotRestorable, ResetHook
@@ -54,7 +54,7 @@ def test_a_prepared_transaction_is_data():
 
 
 def test_a_store_that_cannot_be_opened_may_have_data():
-    class BrokenDatabase(SqlMachine):
+    class BrokenDatabase(DatabaseMachine):
         def __init__(self):
             pass
 
