@@ -28,6 +28,12 @@ async def yield_for_ever():
         await nap()
 
 
+async def compute_and_yield_for_ever():
+    while True:
+        sum(range(1000))
+        await nap()
+
+
 async def compute_for_ever():
     while True:
         sum(range(1000))
@@ -63,7 +69,7 @@ def test_a_spin_with_costly_passes_is_noticed_by_its_cpu_time(monkeypatch):
     monkeypatch.setattr(watchdog, "STANDSTILL_CPU_S", 1.0)
     monkeypatch.setattr(watchdog, "BUSY_TICKS_MAX", 10)
     monkeypatch.setattr(watchdog, "BUSY_CALLBACKS_MAX", 10**12)
-    assert "yielded for 0.5 s" in run_with(yield_for_ever, is_in_node=True).reasons[0]
+    assert "yielded for 0.5 s" in run_with(compute_and_yield_for_ever, is_in_node=True).reasons[0]
 
 
 def test_a_callback_that_gets_little_cpu_time_is_no_standstill(monkeypatch):
