@@ -67,6 +67,7 @@ async def _perform(
     from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
     from tenfold.chaos.run_command.progress_display import ProgressDisplay
     from tenfold.chaos.selftest import experiment, groups
+    from tenfold.chaos.selftest.experiment.open_files import OutOfFiles
 
     in_groups, verbose = arguments.in_groups, arguments.verbose
     try:
@@ -74,6 +75,8 @@ async def _perform(
             if in_groups:
                 return await groups.run_in_groups(run_one, options, results, display.report)
             return await run_one(options, results, display.report)
+    except OutOfFiles as error:  # The history may show violations that only this has caused.
+        fail(Exit.CRASH, str(error.strerror))
     except (Exception, asyncio.CancelledError) as error:
         first_run = results / next(iter(groups.plan_groups(options))) if in_groups else results
         if not (first_run / experiment.HISTORY).exists():

@@ -4,11 +4,14 @@ import asyncio
 import os
 import resource
 from contextlib import ExitStack
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from tenfold.chaos.selftest.experiment import open_files
+from tenfold.chaos.run_command.run import _perform
+from tenfold.chaos.selftest.experiment import HISTORY, open_files
 from tenfold.chaos.selftest.experiment.open_files import SPARE_FILES, OutOfFiles, with_enough_files
+from tenfold.client.cli.output import Exit, Failure
 
 pytestmark = pytest.mark.virtual_time
 
@@ -50,3 +53,11 @@ async def test_a_run_within_a_low_limit_is_left_alone(room_for_fifty):
     await hold_files(10)
     with pytest.raises(TimeoutError, match="its own"):
         await hold_files(10, TimeoutError("its own"))
+
+
+async def test_a_run_that_is_out_of_files_gives_no_verdict(tmp_path):
+    (tmp_path / HISTORY).write_text("it is not even read")
+    output, arguments = Mock(), Mock(in_groups=False, verbose=False)
+    with pytest.raises(Failure) as failure:
+        await _perform(AsyncMock(side_effect=OutOfFiles(256)), Mock(), tmp_path, output, arguments)
+    assert failure.value.code == Exit.CRASH and not output.mock_calls
