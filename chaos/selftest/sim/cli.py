@@ -14,7 +14,7 @@ import secrets
 import shlex
 import time
 from collections.abc import Container, Iterable, Iterator
-from itertools import chain
+from itertools import chain, takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -41,12 +41,13 @@ if TYPE_CHECKING:
     from tenfold.chaos.selftest.experiment_file import ExperimentFile
     from tenfold.chaos.selftest.sim.case import Case
     from tenfold.chaos.selftest.sim.commands.report import RunReport
+    from tenfold.chaos.selftest.sim.run import SeedResult
 
 MINUTES_MIN = 0.05
 MINUTES_MAX = 600.0
 SEEDS_MAX = 1_000_000
 JOBS_MAX = 64
-OPTIONS_ALLOWED_WITH_CASE = frozenset({"case", "jobs", "json", "page", "out"})
+OPTIONS_ALLOWED_WITH_CASE = frozenset({"case", "jobs", "json", "page", "out", "fail_fast"})
 """The options that do not affect the run itself."""
 OPTIONS_OF_CLUSTER = ("nodes", "shards", "replicas", "zones", "zone_rtt", "leaders", "election_timeout", "bug")
 """A light seed could not honour these."""
@@ -153,6 +154,9 @@ def run(
     bug: Bug = "",
     page: Page = None,
     out: Out = None,
+    fail_fast: Annotated[
+        bool, typer.Option("--fail-fast", help="Stop at the first seed that fails. A workload file always does.")
+    ] = False,
 ) -> int:
     """Simulate a cluster under faults, and check its invariants or your own workload file.
 
@@ -194,7 +198,7 @@ def run(
         else:
             to_run, run_report = _plan_experiment(context, file, settings)
     budget_s = parse_duration(budget, "for") if budget else None
-    fields, lines = _run_cases(_until_budget_is_spent(to_run, budget_s), jobs, run_report, page, out)
+    fields, lines = _run_cases(_until_budget_is_spent(to_run, budget_s), jobs, run_report, page, out, fail_fast)
     return _report(output, run_report, fields | ({"page": str(page)} if page else {}), lines)
 
 
@@ -242,7 +246,7 @@ def _read_case(path: Path) -> Case:
 
 
 def _run_cases(
-    to_run: Iterator[Case], jobs: int, run_report: RunReport, page: Path | None, out: Path | None
+    to_run: Iterator[Case], jobs: int, run_report: RunReport, page: Path | None, out: Path | None, fails_fast: bool
 ) -> tuple[dict[str, object], list[str]]:
     """Run the cases and add them to `run_report`. Return further fields for `--json`, and further lines of text."""
     from tenfold.chaos.selftest.sim.case import check_writable
@@ -259,8 +263,14 @@ def _run_cases(
         from tenfold.chaos.selftest.sim.commands.workload_file import run_seeds
 
         return run_seeds(chain([first], to_run), jobs, run_report, page)
+
+    def add(case: Case, result: SeedResult) -> None:
+        if not run_report.has_stopped:  # With several jobs, later seeds may have started already.
+            run_report.has_stopped = fails_fast and result.verdict not in (Verdict.OK, Verdict.UNKNOWN)
+            run_report.add(case, result)
+
     if page is None:
-        run_cases(chain([first], to_run), jobs, run_report.add)
+        run_cases(takewhile(lambda _: not run_report.has_stopped, chain([first], to_run)), jobs, add)
     else:
         _run_with_page(first, page, run_report)
     return {}, []

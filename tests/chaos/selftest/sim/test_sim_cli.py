@@ -7,12 +7,13 @@ from types import SimpleNamespace
 
 import pytest
 
+from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.history import read_history
 from tenfold.chaos.selftest.sim import case as cases
 from tenfold.chaos.selftest.sim import cli
 from tenfold.chaos.selftest.sim.case import Case
 from tenfold.chaos.selftest.sim.commands import bugs
-from tenfold.chaos.selftest.sim.run import Options
+from tenfold.chaos.selftest.sim.run import Options, SeedResult
 from tenfold.node.engines.background import log_and_skip_errors
 from tenfold.node.replication.replica import Replica
 
@@ -142,3 +143,17 @@ def test_an_unwritable_output_path_is_reported_before_the_search(sim, tmp_path):
     written = tmp_path / "new" / "case.json"
     assert sim("shrink", "1", "--minutes", "0.05", "--faults", "none", "--out", str(written)).code == 64
     assert not written.exists()
+
+
+@pytest.mark.parametrize(("options", "seeds"), [((), [1, 2, 3, 4]), (("--fail-fast",), [1, 2, 3])])
+def test_fail_fast_stops_at_the_first_seed_that_fails_but_not_at_an_undecided_one(sim, monkeypatch, options, seeds):
+    verdicts = {1: Verdict.OK, 2: Verdict.UNKNOWN, 3: Verdict.VIOLATION, 4: Verdict.OK}
+    started = []
+
+    def run(case):
+        started.append(seed := case.options.seed)
+        return SeedResult(seed, verdicts[seed], "", operations=1, faults=1, virtual_s=1.0, wall_s=1.0)
+
+    monkeypatch.setattr(Case, "run", run)
+    result = sim("run", "--seeds", "1..4", *options, "--json")
+    assert result.code == 1 and started == [seed["seed"] for seed in result.json()["seeds"]] == seeds
