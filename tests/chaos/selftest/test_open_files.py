@@ -1,6 +1,5 @@
 """An experiment raises its limit on open files, and stops without a verdict if that is still too low."""
 
-import asyncio
 import os
 import resource
 from contextlib import ExitStack
@@ -12,6 +11,7 @@ from tenfold.chaos.run_command.run import _perform
 from tenfold.chaos.selftest.experiment import HISTORY, open_files
 from tenfold.chaos.selftest.experiment.open_files import SPARE_FILES, OutOfFiles, with_enough_files
 from tenfold.client.cli.output import Exit, Failure
+from tests.waiting import advance_time
 
 pytestmark = pytest.mark.virtual_time
 
@@ -39,7 +39,7 @@ async def hold_files(count, error=None):
         with ExitStack() as files:
             for _ in range(count):
                 files.callback(os.close, os.open(os.devnull, os.O_RDONLY))
-            await asyncio.sleep(1)
+            await advance_time(1)
             if error:
                 raise error
 

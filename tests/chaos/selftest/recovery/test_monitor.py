@@ -12,6 +12,7 @@ from tenfold.chaos.selftest.recovery.node_logs import POLL_S, NodeLogs, find_cra
 from tenfold.client.core.tasks import cancel_and_wait
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.telemetry.events import NODE_CRASHED
+from tests.waiting import advance_time
 
 
 def stacks_of(file):
@@ -55,7 +56,7 @@ async def test_a_crash_is_recorded_once_and_while_the_run_goes_on(tmp_path, text
         watching = asyncio.create_task(logs.watch())
         for part in (text[:15], text[15:]):
             file.write(part.encode())
-            await asyncio.sleep(2 * POLL_S)
+            await advance_time(2 * POLL_S)
         assert [event.f for event in events] == ["crashed"] and logs.crashed_nodes == {"n1"}
         await cancel_and_wait([watching])
     assert [event.f for event in events].count("crashed") == 1

@@ -16,6 +16,7 @@ from tenfold.chaos.selftest.workloads.generic.delivery import (
 )
 from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, WorkloadContext
 from tenfold.cluster.errors import Code, TenfoldError
+from tests.waiting import advance_time
 
 pytestmark = pytest.mark.virtual_time
 ITEM, NOTHING, NO_PARTITION, NO_REPLY = "item", "nothing", "no partition", "no reply"
@@ -83,7 +84,7 @@ async def test_only_failed_or_late_requests_excuse_final_reads_that_get_nowhere(
     async def refuse(receipts, *, deadline_s):
         if isinstance(ack, Exception):
             raise ack
-        await asyncio.sleep(ack)
+        await advance_time(ack)
         return list(receipts)
 
     channel = ScriptedChannel(script, 0)
