@@ -11,8 +11,8 @@
 
 A store is a service's part of a shard's database; see docs/internals/adding-a-service.md.
 
-The subclass must be in `client/NAME`, where NAME is the name of the store. An *operation* is a write, and has a
-*result*. A *query* is a read, and has an *answer*. The key of either selects its shard.
+An *operation* is a write, and has a *result*. A *query* is a read, and has an *answer*. The key of either selects its
+shard.
 """
 
 from __future__ import annotations

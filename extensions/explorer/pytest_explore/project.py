@@ -59,8 +59,9 @@ if sys.version_info >= (3, 8):
     facts["has_old_sqlalchemy"] = any(d.version.startswith("1.") for d in metadata.distributions(name="sqlalchemy"))
     spec = util.find_spec("tenfold")
     if spec and spec.origin:
-        plugin = os.path.dirname(spec.origin) + "/chaos/programs/in_process/pytest_plugin"
-        facts["has_old_plugin"] = not os.path.isdir(plugin)
+        folders = ("extensions/explorer", "chaos/programs")  # Up to 0.11.0, the explorer was in the second.
+        plugins = [os.path.join(os.path.dirname(spec.origin), name, "in_process/pytest_plugin") for name in folders]
+        facts["has_old_plugin"] = not any(map(os.path.isdir, plugins))
 print(json.dumps(facts))
 """
 """Prints the fields of `Installation`. It runs in the project's interpreter, which may be of any version."""

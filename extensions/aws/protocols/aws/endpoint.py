@@ -2,7 +2,7 @@
 
 A request of a JSON protocol names its service in the `X-Amz-Target` header. SNS and STS, which use the Query protocol,
 are recognised by the service that the request was signed for. Other requests are for S3. Each service that can be
-disabled is the module `node/protocols/NAME/service.py`, which defines `open_service`. It is imported on the service's
+disabled is a protocol of an extension, whose `service.py` defines `open_service`. It is imported on the service's
 first request. Requests for any other AWS service go to the emulator that `--aws-fallback` names, if there is one.
 
 The JSON protocols are also served over HTTP/2, which the JavaScript and Java SDKs use for Kinesis.
