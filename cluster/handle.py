@@ -15,6 +15,7 @@ from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.local.launcher import Condition, poll_until
 from tenfold.cluster.local.lost_shards import (
     LostShard,
+    awaits_witness,
     describe_disagreements,
     explain_lost_shards,
     find_disagreements,
@@ -281,7 +282,7 @@ class ClusterHandle(PlacementOperations, ABC):
         return leaders
 
     def lost_shards(self, statuses: Sequence[NodeStatus]) -> list[LostShard]:
-        """Return the shards that can never have a leader again, according to a result of `status`.
+        """Return the shards that can never heal by themselves, according to a result of `status`.
 
         On several hosts, this is never certain, because the list of the nodes may itself come from a wiped node.
         """
@@ -294,7 +295,8 @@ class ClusterHandle(PlacementOperations, ABC):
 
         `progress` is called with the number of shards that have a leader and the total. After `timeout_s` seconds,
         raises DeadlineExceeded with a message that lists the shards without one. If a shard is lost for good, it
-        raises that error at once.
+        raises that error at once. While a replica is still catching up with a disputed entry, that is not known yet,
+        so this waits for it too.
         """
         shards = range(META_SHARD, self.settings.shards + 1)
         leaders: dict[int, str] = {}
@@ -312,12 +314,15 @@ class ClusterHandle(PlacementOperations, ABC):
             reset_obstacle = find_reset_obstacle(status.reply for status in statuses)
             if progress is not None:
                 progress(len(leaders), len(shards))
-            return bool(lost) or (all(shard in leaders for shard in shards) and not reset_obstacle)
+            may_be_lost = self.is_local and awaits_witness([status.reply for status in statuses])
+            return bool(lost) or (all(shard in leaders for shard in shards) and not reset_obstacle and not may_be_lost)
 
         try:
             await poll_until(is_decided, timeout_s, problem="", poll_s=poll_s)
         except TenfoldError:  # The timeout's empty message is replaced with one that lists the shards.
             leaderless = [shard for shard in shards if shard not in leaders]
+            if not leaderless and not reset_obstacle:  # Only a witness is slow, and the shard may well heal.
+                return leaders
             if not leaderless:
                 message = f"after {timeout_s:g} s the cluster still waits for a pending reset: {reset_obstacle}"
                 raise TenfoldError(Code.DEADLINE_EXCEEDED, message) from None

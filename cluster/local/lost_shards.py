@@ -1,9 +1,10 @@
-"""Find the shards that can never have a leader again, so that nothing waits for them.
+"""Find the shards that can never heal by themselves, so that nothing waits for them.
 
 A quarantined replica never votes again, and only a leader can replace it. A shard is therefore *lost* once no intact
 replica has a majority of intact voters that share its history. It is also *destroyed* if no replica is left that has
-its log. Both are decided from the replicas' own reports, because the shard map may be lost too, and only if every node
-responds.
+its log. A shard that can elect a leader is lost too if it is *undecidable*: a replica disputes the leader's data, and
+too few others can confirm it. All this is decided from the replicas' own reports, because the shard map may be lost
+too, and only if every node responds.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from tenfold.proto.gen import node_pb2
 class LostShard(NamedTuple):
     shard: int
     is_destroyed: bool
+    is_undecidable: bool = False
 
 
 def find_lost_shards(replies: Sequence[node_pb2.StatusReply | None], data_shards: int) -> list[LostShard]:
@@ -40,22 +42,32 @@ def find_lost_shards(replies: Sequence[node_pb2.StatusReply | None], data_shards
         if not survey.can_elect and (quarantine_reasons or has_wiped_node or survey.disagreement):
             has_log = any(replica.last_index for replica in replicas) or bool(quarantine_reasons - {LOG_MISSING})
             lost.append(LostShard(shard, is_destroyed=not has_log))
+        elif quarantine_reasons and survey.is_undecidable:
+            lost.append(LostShard(shard, is_destroyed=False, is_undecidable=True))
     return lost
 
 
 def find_disagreements(replies: Iterable[node_pb2.StatusReply | None]) -> dict[int, Disagreement]:
     """Return, by shard, the disagreements that the nodes' ordinary statuses show."""
+    return {survey.shard: disagreement for survey in _survey(replies) if (disagreement := survey.disagreement)}
+
+
+def awaits_witness(replies: Sequence[node_pb2.StatusReply | None]) -> bool:
+    """Return whether every node responds, and a replica disputes an entry that the others have yet to confirm."""
+    if any(reply is None for reply in replies):
+        return False
+    has_quarantine = any(replica.quarantine for reply in replies if reply for replica in reply.replicas)
+    return has_quarantine and any(survey.has_open_dispute for survey in _survey(replies))
+
+
+def _survey(replies: Iterable[node_pb2.StatusReply | None]) -> list[ShardSurvey]:
     copies = group_by_key(
         (replica.shard, describe_running_replica(reply.node, replica))
         for reply in replies
         if reply is not None
         for replica in reply.replicas
     )
-    return {
-        shard: disagreement
-        for shard, replicas in sorted(copies.items())
-        if (disagreement := ShardSurvey(shard, replicas).disagreement)
-    }
+    return [ShardSurvey(shard, replicas) for shard, replicas in sorted(copies.items())]
 
 
 def describe_disagreements(disagreements: Mapping[int, Disagreement]) -> list[str]:
@@ -69,8 +81,10 @@ def describe_lost_shards(lost: Sequence[LostShard]) -> str:
     clauses = []
     if destroyed := [entry.shard for entry in lost if entry.is_destroyed]:
         clauses.append(f"every replica of {name_shards(destroyed)} has lost its log")
-    if outvoted := [entry.shard for entry in lost if not entry.is_destroyed]:
+    if outvoted := [entry.shard for entry in lost if not (entry.is_destroyed or entry.is_undecidable)]:
         clauses.append(f"too few replicas of {name_shards(outvoted)} are intact and consistent to elect a leader")
+    if undecidable := [entry.shard for entry in lost if entry.is_undecidable]:
+        clauses.append(f"too few independent replicas of {name_shards(undecidable)} can confirm the leader's data")
     return ", and ".join(clauses)
 
 

@@ -5,12 +5,13 @@
 Copies are compared in *parts*: their history, and the data of each service. Two copies are *rivals* in a part if there
 is evidence that they differ in it. What is unknown never counts as a difference. Each further copy supports the rival
 that it matches, or the one from which alone it is not known to differ. A copy is *outvoted* if a rival has more support
-in any part, even if it led the shard and has the longest log.
+in any part, even if it led the shard and has the longest log. Copies that may share damage through a snapshot count as
+one (cluster/raft/lineage.py).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import combinations, permutations
 from operator import attrgetter
@@ -20,7 +21,8 @@ from tenfold.cluster.formats.counts import join_names
 from tenfold.cluster.grouping import group_by_key
 from tenfold.cluster.raft import fingerprints, quorum
 from tenfold.cluster.raft.configuration import Configuration
-from tenfold.cluster.raft.mismatch import mismatched_index
+from tenfold.cluster.raft.lineage import Origin, count_independent
+from tenfold.cluster.raft.mismatch import is_confirmed, mismatched_index
 from tenfold.cluster.types import SHARD_DATABASE
 from tenfold.proto.gen import node_pb2
 
@@ -53,6 +55,7 @@ class Evidence:
     """Why its data cannot be read, or ""."""
     committed: LogPosition | None = None
     """The last entry that its log marks as committed, if that follows `applied`, as it may after a kill."""
+    lineage: bytes = b""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +71,12 @@ class SurvivingReplica:
     configuration: Configuration
     intact: bool
     evidence: Evidence = field(default_factory=Evidence, compare=False)
+    base_index: int | None = field(default=None, compare=False)
+    """The index after which it can send entries to a follower, or None if its node is stopped."""
+
+    @property
+    def origin(self) -> Origin:
+        return Origin(self.replica, self.evidence.lineage)
 
 
 def find_differences(first: Evidence, second: Evidence) -> set[str]:
@@ -117,6 +126,8 @@ class Disagreement(NamedTuple):
     sides: list[list[str]]
     mismatched_indexes: dict[str, int]
     """By node, the entry that does not fit its copy."""
+    dependent_sides: list[list[str]]
+    """The sides that have fewer independent copies than nodes."""
 
     def to_document(self, shard: int) -> dict[str, object]:
         """Return the disagreement for `--json`."""
@@ -127,6 +138,7 @@ class Disagreement(NamedTuple):
         details = [" against ".join(map(join_names, self.sides))]
         nodes_by_index = group_by_key((index, node) for node, index in self.mismatched_indexes.items())
         details += [f"entry {index} does not fit {join_names(nodes)}" for index, nodes in nodes_by_index.items()]
+        details += [f"{join_names(side)} may share damage through a snapshot" for side in self.dependent_sides]
         services = join_names(["the database" if part == SHARD_DATABASE else part for part in self.parts])
         kind = "different histories" if HISTORY in self.parts else f"different data in {services}"
         return f"{kind} ({'; '.join(details)})"
@@ -140,19 +152,42 @@ class ShardSurvey(NamedTuple):
 
     @property
     def kept(self) -> SurvivingReplica | None:
-        """The copy that a recovery keeps: the newest readable one that is not outvoted. None if nothing is left."""
+        """The copy that a recovery keeps, or None if nothing is left.
+
+        That is the newest readable one that is not outvoted and, if possible, not outnumbered either.
+        """
         readable = [replica for replica in self.replicas if not replica.evidence.read_error]
-        outvoted = self.outvoted
-        return _newest([replica for replica in readable if replica.node not in outvoted] or readable or self.replicas)
+        outvoted, outnumbered = self.outvoted, self.outnumbered
+        candidates = [replica for replica in readable if replica.node not in outvoted]
+        preferred = [replica for replica in candidates if replica.node not in outnumbered]
+        return _newest(preferred or candidates or readable or self.replicas)
 
     @property
     def outvoted(self) -> set[str]:
         """The nodes whose copies are outvoted."""
-        copies = {replica.node: replica.evidence for replica in self.replicas}
+        return self._find_weaker(count_independent)
+
+    @property
+    def outnumbered(self) -> set[str]:
+        """The nodes whose copies would be outvoted if all copies were independent."""
+        return self._find_weaker(lambda side, _rival: len(side))
+
+    def _find_weaker(self, weigh: Callable[[list[Origin], Origin], int]) -> set[str]:
+        """Return the nodes that have a rival with more support. `weigh` gives the weight of a side against a rival."""
+        copies = {replica.node: replica for replica in self.replicas}
 
         def count_support(node: str, rival: str, part: str) -> int:
-            witnesses = (evidence for witness, evidence in copies.items() if witness not in (node, rival))
-            return sum(_supports(witness, copies[node], copies[rival], part) for witness in witnesses)
+            side = [
+                witness.origin
+                for witness in self.replicas
+                if witness.node == node
+                or (
+                    witness.node != rival
+                    and _supports(witness.evidence, copies[node].evidence, copies[rival].evidence, part)
+                )
+            ]
+            # A replica takes its history from a leader in any case, so a snapshot makes no difference to that.
+            return len(side) if part == HISTORY else weigh(side, copies[rival].origin)
 
         return {
             node
@@ -172,12 +207,20 @@ class ShardSurvey(NamedTuple):
         if not differences:
             return None
         rivals = self._rivals()
-        sides = group_by_key((frozenset(rivals[node]), node) for node in sorted(rivals)).values()
+        groups = group_by_key((frozenset(rivals[node]), node) for node in sorted(rivals)).values()
+        sides = sorted(map(list, groups), key=len, reverse=True)
         indexes = {replica.node: replica.evidence.mismatched_index for replica in self.replicas}
+        origins = {replica.node: replica.origin for replica in self.replicas}
+
+        def is_dependent(side: list[str]) -> bool:
+            copies = [origins[node] for node in side]
+            return any(count_independent(copies, origins[rival]) < len(side) for rival in rivals[side[0]])
+
         return Disagreement(
             sorted(set().union(*differences.values())),
-            sorted(map(list, sides), key=len, reverse=True),
+            sides,
             {node: indexes[node] for node in sorted(rivals) if indexes[node]},
+            [] if self.has_two_histories else list(filter(is_dependent, sides)),
         )
 
     @property
@@ -190,10 +233,46 @@ class ShardSurvey(NamedTuple):
         )
 
     @property
+    def has_open_dispute(self) -> bool:
+        """Whether a voter disputes an entry that the others have not confirmed so far."""
+        return self._lacks_confirmation(lambda voter, index: voter.evidence.applied.log_index >= index)
+
+    @property
+    def is_undecidable(self) -> bool:
+        """Whether a voter disputes an entry that the others cannot confirm, even after they have caught up.
+
+        A voter that needs a snapshot for that does not catch up, because the leader withholds it.
+        """
+
+        def can_apply(voter: SurvivingReplica, index: int) -> bool:
+            sources = (replica for replica in self.replicas if replica.intact and replica.last_index >= index)
+            bases = [source.base_index for source in sources if source.base_index is not None]
+            return voter.last_index >= min([index, *bases])
+
+        return self._lacks_confirmation(can_apply)
+
+    def _lacks_confirmation(self, has_applied: Callable[[SurvivingReplica, int], bool]) -> bool:
+        """Return whether a disputed entry is unconfirmed, if `has_applied` says which intact voters have applied it."""
+        newest = _newest([replica for replica in self.replicas if replica.intact])
+        voter_ids = newest.configuration.voters if newest is not None else ()
+        voters = [replica for replica in self.replicas if replica.replica in voter_ids]
+        disputers = [voter for voter in voters if voter.evidence.mismatched_index]
+        for disputer in disputers:
+            index = disputer.evidence.mismatched_index
+            applied = [
+                voter.origin
+                for voter in voters
+                if voter.intact and voter not in disputers and has_applied(voter, index)
+            ]
+            if not is_confirmed(disputer.origin, applied, voter_count=len(voter_ids), disputer_count=len(disputers)):
+                return True
+        return False
+
+    @property
     def has_majority(self) -> bool:
-        """Whether the shard can elect a leader, also under the configuration of the copy that would be kept."""
+        """Whether the shard can settle its disputes and elect a leader, also under the kept copy's configuration."""
         kept = self.kept
-        return kept is not None and self.can_elect and _has_votes(kept, self.replicas)
+        return kept is not None and self.can_elect and _has_votes(kept, self.replicas) and not self.is_undecidable
 
     @property
     def keeps_all_writes(self) -> bool:
@@ -269,6 +348,7 @@ def describe_running_replica(node: str, status: node_pb2.ReplicaStatus) -> Survi
         fitting_index=max(status.applied_index, mismatch - 1),
         mismatched_index=mismatch,
         digests={applied: dict(status.service_digests)} if status.service_digests else {},
+        lineage=status.lineage,
     )
     return SurvivingReplica(
         node=node,
@@ -279,4 +359,5 @@ def describe_running_replica(node: str, status: node_pb2.ReplicaStatus) -> Survi
         configuration=Configuration(tuple(status.voters), outgoing=tuple(status.outgoing)),
         intact=not status.quarantine,
         evidence=evidence,
+        base_index=status.base_index,
     )

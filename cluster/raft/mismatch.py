@@ -1,12 +1,16 @@
-"""The reason for quarantining a replica whose state does not fit an entry.
+"""What follows when a replica's state does not fit an entry.
 
-The fault may be the leader's, so the replica is replaced only after a majority has applied that entry. The reason is
-all that a quarantined replica keeps across restarts and reports in its status, so it carries the index.
+The replica is quarantined, and *disputes* the entry. The fault may be the leader's, so the replica is replaced only
+after other replicas have *confirmed* the entry. Until then, the leader overwrites no voter's state with a snapshot. The
+reason for a quarantine is kept across restarts and reported in the status, so it carries the index.
 """
 
 from __future__ import annotations
 
 import re
+from collections.abc import Collection
+
+from tenfold.cluster.raft.lineage import Origin, count_independent
 
 _REASON = re.compile(r"entry (\d+) does not apply to its state")
 
@@ -19,3 +23,11 @@ def mismatched_index(reason: str) -> int:
     """Return the index in a result of `describe_mismatch`, or 0 for any other reason."""
     match = _REASON.match(reason)
     return int(match[1]) if match else 0
+
+
+def is_confirmed(disputer: Origin, applied: Collection[Origin], *, voter_count: int, disputer_count: int) -> bool:
+    """Return whether the healthy voters that have `applied` an entry outweigh a replica that disputes it.
+
+    They must be a majority, and more of them must be independent than the shard has disputers.
+    """
+    return 2 * len(applied) > voter_count and count_independent(applied, disputer) > disputer_count

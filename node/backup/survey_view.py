@@ -79,6 +79,8 @@ def _comparison_text(shard: ShardSurvey) -> list[str]:
             reason = "every copy is outvoted in some part, and it is the newest"
         elif outvoted:
             reason = f"the copies that agree outweigh {join_names(outvoted)}"
+        elif shard.outnumbered:
+            reason = "its side has more copies, although nothing shows that it is right"
         else:
             reason = "no side has more copies, and it is the newest"
         choice = f"The copy of {kept.node} is kept, because {reason}. Writes that only a differing copy has are lost."

@@ -130,6 +130,7 @@ class StoppedNode:
             fitting_index=max(state.applied_index, mismatch - 1),
             mismatched_index=mismatch,
             committed=LogPosition(commit_index, log.entry_at(commit_index).term) if has_unapplied else None,
+            lineage=state.lineage,
         )
 
     def _describe_without_log(self, state: ShardState) -> SurvivingReplica | None:

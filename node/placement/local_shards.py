@@ -27,6 +27,7 @@ from tenfold.cluster.raft.configuration import Configuration
 from tenfold.cluster.raft.fingerprints import Fingerprints
 from tenfold.cluster.raft.log import RaftLog
 from tenfold.cluster.raft.messages import NOBODY, HardState
+from tenfold.cluster.raft.mismatch import mismatched_index
 from tenfold.cluster.ring.shard_map import FIRST_EPOCH, LEAVING
 from tenfold.cluster.telemetry.events import Category
 from tenfold.cluster.types import META_SHARD
@@ -44,10 +45,11 @@ log = structlog.get_logger("shards")
 
 @dataclass(frozen=True, slots=True)
 class QuarantinedReplica:
-    """The id of a replica whose data cannot be trusted, and the reason."""
+    """The id of a replica whose data cannot be trusted, and the reason. `lineage` is set if it disputes an entry."""
 
     replica: int
     reason: str
+    lineage: bytes = b""
 
 
 class LocalShards:
@@ -236,7 +238,8 @@ class LocalShards:
     def _record_quarantine(self, shard: int, replica: int, reason: str) -> None:
         """Keep a replica from voting and serving, also after a restart."""
         log.error("replica quarantined", category=Category.STORAGE, shard=shard, replica=replica, reason=reason)
-        self.quarantined[shard] = QuarantinedReplica(replica, reason)
+        lineage = self._opener.open_state(shard, replica).lineage if mismatched_index(reason) else b""
+        self.quarantined[shard] = QuarantinedReplica(replica, reason, lineage)
         self._log.quarantine(shard, reason)
 
     def _close(self, shard: int) -> None:
@@ -299,6 +302,10 @@ class LocalShards:
         """Return the local replicas that lead their shard."""
         return [replica for replica in self.replicas.values() if replica.leading]
 
+    def disputers(self) -> dict[int, int]:
+        """Return, by shard, the ids of the local replicas that dispute an entry."""
+        return {shard: entry.replica for shard, entry in self.quarantined.items() if mismatched_index(entry.reason)}
+
     def committed_entries(self) -> list[peer_pb2.CommittedEntry]:
         """Return the last entry that each healthy replica knows to be committed."""
         cores = {shard: replica.core for shard, replica in self.replicas.items()}
@@ -312,7 +319,11 @@ class LocalShards:
         statuses = [_replica_status(replica) for replica in self.replicas.values()]
         statuses += [
             node_pb2.ReplicaStatus(
-                shard=shard, replica=quarantined.replica, role="quarantined", quarantine=quarantined.reason
+                shard=shard,
+                replica=quarantined.replica,
+                role="quarantined",
+                quarantine=quarantined.reason,
+                lineage=quarantined.lineage,
             )
             for shard, quarantined in self.quarantined.items()
         ]
@@ -330,7 +341,7 @@ class LocalShards:
             else:
                 continue
             status.applied_index, status.applied_term = state.applied_index, state.applied_term
-            status.fingerprints = fingerprints.encode_recent()
+            status.fingerprints, status.lineage = fingerprints.encode_recent(), state.lineage
             status.digest, by_service = yield from hash_pairs(state.pairs())  # A scan does not see later writes.
             status.service_digests.update(by_service)
             yield
@@ -382,6 +393,7 @@ def _replica_status(replica: Replica) -> node_pb2.ReplicaStatus:
         snapshot_bytes=replica.snapshot_bytes,
         applied_term=replica.state.applied_term,
         last_term=core.log.last_term,
+        lineage=replica.state.lineage,
         fingerprints=core.fingerprints.encode_recent() if core.leader == NOBODY else b"",
         voters=configuration.voters,
         learners=configuration.learners,

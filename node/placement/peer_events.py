@@ -12,7 +12,7 @@ After changing a replica's Raft core, this module calls `mark_dirty`, so that th
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ports import Clock
@@ -33,6 +33,7 @@ class PeerEvents:
         self._clock = clock
         self.heartbeats: dict[str, peer_pb2.NodeHeartbeat] = {}
         """The last heartbeat of each peer whose connection is open."""
+        self._disputers: dict[str, Mapping[int, int]] = {}  # By peer and shard. A dispute outlasts a connection.
         self._overdue: set[str] = set()
         self._interruptions: dict[str, bool] = {}  # See `take_interruptions`.
         self._outdated_folder: asyncio.Future[str] | None = None
@@ -106,6 +107,8 @@ class PeerEvents:
         """
         previous = self.heartbeats.get(node)
         self.heartbeats[node] = heartbeat
+        if heartbeat.quarantined or node in self._disputers:
+            self._disputers[node] = dict(heartbeat.disputers)
         if heartbeat.stopping:
             self._interruptions.setdefault(node, True)
         if heartbeat.health.withdrawn:
@@ -155,6 +158,10 @@ class PeerEvents:
         """Return whether the peer has announced that it is shutting down."""
         heartbeat = self.heartbeats.get(node)
         return heartbeat is not None and heartbeat.stopping
+
+    def disputers_of(self, shard: int) -> list[int]:
+        """Return the ids of the shard's replicas that disputed an entry when their nodes were last heard."""
+        return [by_shard[shard] for by_shard in self._disputers.values() if shard in by_shard]
 
     def on_snapshot(
         self, node: str, header: peer_pb2.SnapshotHeader, chunks: IncomingSnapshot

@@ -28,6 +28,7 @@ import xxhash
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import Limits
 from tenfold.cluster.ports import ChannelBroken, StorageFailed
+from tenfold.cluster.raft.lineage import extend_lineage
 from tenfold.cluster.raft.messages import Message, MessageKind
 from tenfold.cluster.telemetry.events import Category
 from tenfold.node.replication.ready_loop import Job, ReadyLoop
@@ -397,7 +398,10 @@ class SnapshotInstaller:
             raise TenfoldError(Code.OVERLOADED, "the state engine is stalled")
         assert not replica.to_apply, "committed entries are applied before a job runs"
         assert message.configuration is not None, "a snapshot carries the configuration at its index"
-        snapshot.sink.commit(message.index, message.log_term, time_ms, message.configuration, message.fingerprints)
+        lineage = extend_lineage(snapshot.header.lineage, message.sender, message.index)
+        snapshot.sink.commit(
+            message.index, message.log_term, time_ms, message.configuration, message.fingerprints, lineage
+        )
         for use in preloaded:
             use()
         replica.applier.load(replica.state.view, time_ms)

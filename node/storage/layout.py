@@ -3,6 +3,7 @@
     h <shard>                                 -> Header
     i <shard>                                 -> the Raft configuration as of the applied index
     i <shard> f                               -> the fingerprints of the applied terms (cluster/raft/fingerprints.py)
+    i <shard> l                               -> the lineage of the state (cluster/raft/lineage.py)
     d <shard> <generation> <service> / <key>  -> value
 
 Numbers in keys are big-endian, so the keys of a shard are contiguous.
@@ -79,6 +80,11 @@ def configuration_key(shard: int) -> bytes:
 def fingerprints_key(shard: int) -> bytes:
     """Return a key below the configuration's, so that every release deletes it with the shard."""
     return configuration_key(shard) + b"f"
+
+
+def lineage_key(shard: int) -> bytes:
+    """Return another key below the configuration's."""
+    return configuration_key(shard) + b"l"
 
 
 def data_prefix(shard: int, generation: int) -> bytes:

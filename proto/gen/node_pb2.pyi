@@ -449,6 +449,7 @@ class ReplicaStatus(_message.Message):
     FINGERPRINTS_FIELD_NUMBER: _builtins.int
     SERVICE_DIGESTS_FIELD_NUMBER: _builtins.int
     SNAPSHOT_BYTES_FIELD_NUMBER: _builtins.int
+    LINEAGE_FIELD_NUMBER: _builtins.int
     shard: _builtins.int
     replica: _builtins.int
     role: _builtins.str
@@ -481,6 +482,8 @@ class ReplicaStatus(_message.Message):
     """of its latest terms (cluster/raft/fingerprints.py), if it has no leader or digests are requested"""
     snapshot_bytes: _builtins.int
     """how much of an unfinished snapshot it has received"""
+    lineage: _builtins.bytes
+    """of its state (cluster/raft/lineage.py); if it is quarantined, only if it disputes an entry or digests are requested"""
     @_builtins.property
     def voters(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """this replica's current configuration"""
@@ -527,10 +530,11 @@ class ReplicaStatus(_message.Message):
         fingerprints: _builtins.bytes = ...,
         service_digests: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         snapshot_bytes: _builtins.int = ...,
+        lineage: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "applied_term", b"applied_term", "base_index", b"base_index", "commit_index", b"commit_index", "configuration_applied", b"configuration_applied", "configuration_version", b"configuration_version", "digest", b"digest", "fingerprints", b"fingerprints", "idle", b"idle", "last_index", b"last_index", "last_term", b"last_term", "leader", b"leader", "learners", b"learners", "outgoing", b"outgoing", "progress", b"progress", "quarantine", b"quarantine", "replica", b"replica", "requests", b"requests", "role", b"role", "service_digests", b"service_digests", "shard", b"shard", "snapshot_bytes", b"snapshot_bytes", "term", b"term", "unusable", b"unusable", "voters", b"voters"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "applied_term", b"applied_term", "base_index", b"base_index", "commit_index", b"commit_index", "configuration_applied", b"configuration_applied", "configuration_version", b"configuration_version", "digest", b"digest", "fingerprints", b"fingerprints", "idle", b"idle", "last_index", b"last_index", "last_term", b"last_term", "leader", b"leader", "learners", b"learners", "lineage", b"lineage", "outgoing", b"outgoing", "progress", b"progress", "quarantine", b"quarantine", "replica", b"replica", "requests", b"requests", "role", b"role", "service_digests", b"service_digests", "shard", b"shard", "snapshot_bytes", b"snapshot_bytes", "term", b"term", "unusable", b"unusable", "voters", b"voters"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -145,6 +145,26 @@ class NodeHeartbeat(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class DisputersEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     INCARNATION_FIELD_NUMBER: _builtins.int
     LED_SHARDS_FIELD_NUMBER: _builtins.int
     EPOCH_FIELD_NUMBER: _builtins.int
@@ -153,6 +173,7 @@ class NodeHeartbeat(_message.Message):
     LOST_FIELD_NUMBER: _builtins.int
     HEALTH_FIELD_NUMBER: _builtins.int
     STEP_DOWNS_BY_BUCKET_FIELD_NUMBER: _builtins.int
+    DISPUTERS_FIELD_NUMBER: _builtins.int
     incarnation: _builtins.int
     led_shards: _builtins.int
     """Changes whenever this node stops leading a shard. Up to 0.7.0, it was the number of shards that the node leads."""
@@ -170,6 +191,10 @@ class NodeHeartbeat(_message.Message):
     def health(self) -> Global___HealthReport:
         """releases up to 0.7.0 send none"""
 
+    @_builtins.property
+    def disputers(self) -> _containers.ScalarMap[_builtins.int, _builtins.int]:
+        """by shard, its replica that disputes an entry (cluster/raft/mismatch.py); after 0.11.0"""
+
     def __init__(
         self,
         *,
@@ -181,10 +206,11 @@ class NodeHeartbeat(_message.Message):
         lost: _builtins.bool = ...,
         health: Global___HealthReport | None = ...,
         step_downs_by_bucket: _builtins.bytes = ...,
+        disputers: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["health", b"health"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "health", b"health", "incarnation", b"incarnation", "led_shards", b"led_shards", "lost", b"lost", "quarantined", b"quarantined", "step_downs_by_bucket", b"step_downs_by_bucket", "stopping", b"stopping"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["disputers", b"disputers", "epoch", b"epoch", "health", b"health", "incarnation", b"incarnation", "led_shards", b"led_shards", "lost", b"lost", "quarantined", b"quarantined", "step_downs_by_bucket", b"step_downs_by_bucket", "stopping", b"stopping"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -439,12 +465,15 @@ class SnapshotHeader(_message.Message):
     TIME_MS_FIELD_NUMBER: _builtins.int
     ID_FIELD_NUMBER: _builtins.int
     CHUNK_BYTES_FIELD_NUMBER: _builtins.int
+    LINEAGE_FIELD_NUMBER: _builtins.int
     time_ms: _builtins.int
     """shard time at that index"""
     id: _builtins.int
     """assigned when the sender froze the state; identifies the snapshot when resuming"""
     chunk_bytes: _builtins.int
     """the sender's chunk size, which determines its window; 0 before 0.8.0"""
+    lineage: _builtins.bytes
+    """of the sender's state (cluster/raft/lineage.py); after 0.11.0"""
     @_builtins.property
     def hello(self) -> Global___Hello: ...
     @_builtins.property
@@ -459,10 +488,11 @@ class SnapshotHeader(_message.Message):
         time_ms: _builtins.int = ...,
         id: _builtins.int = ...,
         chunk_bytes: _builtins.int = ...,
+        lineage: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["hello", b"hello", "message", b"message"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["chunk_bytes", b"chunk_bytes", "hello", b"hello", "id", b"id", "message", b"message", "time_ms", b"time_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["chunk_bytes", b"chunk_bytes", "hello", b"hello", "id", b"id", "lineage", b"lineage", "message", b"message", "time_ms", b"time_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

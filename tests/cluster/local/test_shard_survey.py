@@ -1,10 +1,13 @@
 """Which copy of a shard is kept when its copies differ."""
 
+from dataclasses import replace
+
 import pytest
 
 from tenfold.cluster.local.shard_survey import Evidence, LogPosition, ShardSurvey, SurvivingReplica
 from tenfold.cluster.raft.configuration import Configuration
 from tenfold.cluster.raft.fingerprints import Fingerprint
+from tenfold.cluster.raft.lineage import extend_lineage
 
 
 def copy(index=8, *, mismatch=0, history=None, **digests):
@@ -78,3 +81,43 @@ def test_a_replica_that_precedes_two_histories_cannot_get_their_votes():
 def test_committed_entries_show_a_second_history_before_they_are_applied():
     killed = Evidence(FIRST.encode(), applied=LogPosition(6, 2), committed=LogPosition(8, 2))
     assert survey(killed, copy(history=LATER_TERM)).has_two_histories
+
+
+def copied(evidence, *snapshots):
+    """The same evidence for a state that has come through snapshots, each a sender and an index."""
+    lineage = b""
+    for sender, index in snapshots:
+        lineage = extend_lineage(lineage, sender, index)
+    return replace(evidence, lineage=lineage)
+
+
+@pytest.mark.parametrize(
+    ("copies", "is_undecidable"),
+    [
+        pytest.param([LEADER, LEADER, REFUSING], False, id="no snapshot"),
+        pytest.param([LEADER, copied(LEADER, (1, 9)), REFUSING], True, id="a snapshot that skips the entry"),
+        pytest.param([LEADER, copied(LEADER, (1, 4)), REFUSING], True, id="an earlier snapshot"),
+        pytest.param([LEADER, copied(LEADER, (3, 4)), REFUSING], False, id="a snapshot of the disputer"),
+        pytest.param([LEADER, copied(LEADER, (1, 4)), copied(REFUSING, (1, 6))], False, id="the disputer parted later"),
+        pytest.param([LEADER, copied(LEADER, (1, 6)), copied(REFUSING, (1, 4))], True, id="it parted earlier"),
+        pytest.param([copied(LEADER, (7, 4)), copied(LEADER, (7, 2), (8, 5)), REFUSING], True, id="a removed source"),
+        pytest.param([LEADER, *[copied(LEADER, (1, 4))] * 2, LEADER, REFUSING], False, id="one witness is left"),
+    ],
+)
+def test_copies_that_may_share_damage_count_as_one(copies, is_undecidable):
+    shard = survey(*copies)
+    assert shard.is_undecidable == is_undecidable != shard.has_majority
+    assert shard.outvoted == (set() if is_undecidable else {f"n{len(copies)}"})
+
+
+def test_a_recovery_keeps_the_larger_side_if_none_is_outvoted():
+    shard = survey(LEADER, REFUSING, copied(REFUSING, (2, 4)))
+    assert (shard.kept.node, shard.outvoted) == ("n2", set())
+    assert "n2 and n3 may share damage through a snapshot" in str(shard.disagreement)
+
+
+@pytest.mark.parametrize(("base_index", "is_undecidable"), [(3, False), (4, True)])
+def test_a_lagging_copy_can_become_a_witness_only_through_the_log(base_index, is_undecidable):
+    leader, *followers = survey(LEADER, REFUSING, copy(3)).replicas
+    shard = ShardSurvey(1, [replace(leader, base_index=base_index), *followers])
+    assert shard.has_open_dispute and shard.is_undecidable == is_undecidable

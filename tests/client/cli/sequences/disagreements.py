@@ -1,6 +1,6 @@
 """Sequences in which replicas come to disagree, through damaged data or an older copy of a folder.
 
-Damage is written with valid checksums, as a fault in memory would be. A shard that loses its leader for good must have
+Damage is written with valid checksums, as a fault in memory would be. A shard that cannot heal by itself must have
 a way out: `status` and `up` advise `recover`, and its preview names the disagreement and the copy that it then keeps.
 """
 
@@ -10,6 +10,8 @@ from contextlib import closing, suppress
 
 from tenfold.client.cli.cluster.lifecycle import status
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.limits import DEFAULT
+from tenfold.cluster.local.health import describe_quarantined
 from tenfold.node.backup.commands import recover
 from tenfold.node.storage.identity import Identity
 from tenfold.node.storage.layout import DATA, shard_of
@@ -17,8 +19,17 @@ from tenfold.node.storage.rocks_state import STATE_DIRECTORY, RocksState
 from tests.client.cli.sequences.sequence import POLL_S, Sequence
 from tests.client.cli.sequences.stored_data import Item
 
-FAULTS = ("damaged_leader", "damaged_follower", "damaged_leader_and_key", "two_histories")
+FAULTS = (
+    "damaged_leader",
+    "damaged_follower",
+    "damaged_leader_and_key",
+    "damaged_leader_and_lagging_followers",
+    "damage_in_snapshots",
+    "two_histories",
+)
 PATIENCE_S = 60
+SETTLING_S = 15
+"""In this much virtual time, the cluster does whatever it would do by itself, right or wrong."""
 
 
 class DisagreementSequence(Sequence):
@@ -53,10 +64,15 @@ class DisagreementSequence(Sequence):
     # -- damaged data --------------------------------------------------------------------------------------------------
 
     async def _with_damaged_follower(self):
-        """The shard keeps its leader, and rebuilds the follower."""
-        queue, _, _ = await self._damage_message(voter=-1)
-        async with self._host.client(self._cluster) as client:
+        """The shard keeps its leader, and rebuilds the follower, unless earlier snapshots have left no witness."""
+        cluster = self._cluster
+        queue, shard, _ = await self._damage_message(voter=-1)
+        async with self._host.client(cluster) as client:
             await client.queue.send(queue, "second")
+        await asyncio.sleep(SETTLING_S)
+        if cluster.lost_shards(await cluster.status()):
+            assert not self._only_fault
+            await self._take_way_out(shard, expected="may share damage through a snapshot")
 
     async def _with_damaged_leader(self, *, damages_key=False):
         queue, shard, leader = await self._damage_message(voter=0, damages_key=damages_key)
@@ -69,6 +85,66 @@ class DisagreementSequence(Sequence):
     async def _with_damaged_leader_and_key(self):
         """A follower has other damage, which no entry exposes. In the same shard, three copies then all differ."""
         await self._with_damaged_leader(damages_key=True)
+
+    async def _with_damaged_leader_and_lagging_followers(self):
+        """A minority is away when the damage shows, and then needs snapshots. Its copies must stay as witnesses."""
+        cluster = self._cluster
+        queue, shard, leader = await self._damage_message(voter=0)
+        absent = await self._leave_minority_behind(shard, leader)
+        async with self._host.client(cluster) as client:
+            with suppress(TenfoldError):
+                await client.queue.send(queue, "second", deadline_s=3)
+
+        async def has_no_leader():
+            return shard not in await cluster.leaders()
+
+        await self._wait_until(has_no_leader)
+        await cluster.restart(*absent)
+        await asyncio.sleep(SETTLING_S)
+        await self._check_advice(shard, expected="can confirm the leader's data")
+        assert (await self._attempt(recover, {})).document["disagreements"]
+        await self._rng.choice((cluster.down, self._kill_all))()
+        await self._host.reap()
+        preview = (await self._attempt(recover, {})).document
+        assert leader not in [entry["kept"] for entry in preview["disagreements"]]
+        await self._replace_cluster(recover, {"yes": True}, cluster.directory)
+
+    async def _with_damage_in_snapshots(self):
+        """Snapshots give the leader's damage to a majority before it shows. The operator chooses the other side."""
+        cluster = self._cluster
+        queue, shard, leader = await self._damage_message(voter=0)
+        copied = await self._leave_minority_behind(shard, leader)
+        await cluster.restart(*copied)
+        await self._wait_until_healthy()
+        async with self._host.client(cluster) as client:
+            await client.queue.send(queue, "second")
+        await asyncio.sleep(SETTLING_S)
+        replies = {node.node: node.reply for node in await cluster.status()}
+        assert len(describe_quarantined(replies)) == len(cluster.nodes) // 2
+        await self._check_advice(shard, expected="may share damage through a snapshot")
+        assert (await self._attempt(recover, {})).document["disagreements"]
+        await cluster.down()
+        await self._host.reap()
+        for node in (leader, *copied):
+            shutil.rmtree(cluster.layout.node_directory(node))
+        await self._replace_cluster(recover, {"yes": True}, cluster.directory)
+
+    async def _leave_minority_behind(self, shard, leader):
+        """Stop the largest minority of followers, and write until the shard's log is compacted. Return those nodes."""
+        cluster = self._cluster
+        absent = self._rng.sample([node for node in cluster.nodes if node != leader], len(cluster.nodes) // 2)
+        self._note(f"leave {' '.join(absent)} behind")
+        await cluster.stop(*absent)
+
+        async def read_leader():
+            (reply,) = (node.reply for node in await cluster.status() if node.node == leader)
+            return next(replica for replica in reply.replicas if replica.shard == shard)
+
+        stopped_at = (await read_leader()).last_index
+        async with self._host.client(cluster) as client, asyncio.timeout(PATIENCE_S):
+            while (await read_leader()).base_index <= stopped_at:
+                await client.kv.put(f"filler-{next(self._numbers) % 8}", bytes(DEFAULT.log_bytes_kept_max // 8))
+        return absent
 
     async def _damage_message(self, voter, *, damages_key=False):
         """Damage a message on a voter of its shard, of which 0 is the leader. Return the queue, shard and node."""
@@ -151,8 +227,8 @@ class DisagreementSequence(Sequence):
 
     # -- the way out ---------------------------------------------------------------------------------------------------
 
-    async def _take_way_out(self, shard):
-        """Check that the commands agree about a lost shard, or about any, and recover. Return its disagreement."""
+    async def _check_advice(self, shard, expected=""):
+        """Check that `status` and `up` agree about a lost shard, or about any, and return it. `up` says `expected`."""
         cluster = self._cluster
 
         async def is_lost():
@@ -172,8 +248,15 @@ class DisagreementSequence(Sequence):
             await cluster.up()
         except TenfoldError as error:
             assert "run `tenfold recover`" in error.message and ("have different" in error.message or not is_listed)
+            assert expected in error.message, error.message
         else:
-            raise AssertionError("`up` has succeeded without a leader")
+            raise AssertionError("`up` has succeeded although a shard is lost")
+        return shard
+
+    async def _take_way_out(self, shard, expected=""):
+        """Check that the commands agree about a lost shard, or about any, and recover. Return its disagreement."""
+        cluster = self._cluster
+        shard = await self._check_advice(shard, expected)
         previews = [(await self._attempt(recover, {})).document]
         if self._rng.random() < 0.5:
             await self._rng.choice((cluster.down, self._kill_all))()
