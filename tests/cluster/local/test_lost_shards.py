@@ -2,9 +2,10 @@
 
 import pytest
 
-from tenfold.cluster.local.lost_shards import LostShard, find_lost_shards
+from tenfold.cluster.local.lost_shards import LostShard, awaits_witness, find_lost_shards
 from tenfold.cluster.local.shard_survey import LOG_MISSING
 from tenfold.cluster.raft.fingerprints import Fingerprint
+from tenfold.cluster.raft.mismatch import describe_mismatch
 from tenfold.proto.gen.node_pb2 import ReplicaStatus, StatusReply
 
 
@@ -44,3 +45,17 @@ WITHOUT_MAJORITY = [LostShard(0, is_destroyed=False)]
 )
 def test_a_shard_is_lost_only_if_no_intact_majority_can_exist(replies, expected):
     assert find_lost_shards(replies, data_shards=0) == expected
+
+
+def test_a_start_waits_for_the_witness_of_a_disputed_entry():
+    def node(number, index=0, quarantine=""):
+        status = ReplicaStatus(
+            replica=number, applied_index=index, last_index=index, voters=[1, 2, 3], quarantine=quarantine
+        )
+        return StatusReply(node=f"n{number}", replicas=[status])
+
+    leader, disputer = node(1, 9), node(2, quarantine=describe_mismatch(9, Exception("a page differs")))
+    assert awaits_witness([leader, disputer, node(3, 8)])
+    assert not awaits_witness([leader, disputer, node(3, 9)])
+    assert not awaits_witness([leader, disputer, None])
+    assert not awaits_witness([leader, node(2, 8), node(3, 8)])
