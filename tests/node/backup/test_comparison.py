@@ -1,6 +1,7 @@
 """The comparison of stopped copies whose states and logs end at different entries."""
 
 from contextlib import nullcontext
+from dataclasses import replace
 
 from tenfold.cluster.local.shard_survey import survey_shards
 from tenfold.cluster.ports import StateDamaged
@@ -31,7 +32,8 @@ def stopped_node(name, value, applied_index, last_index):
 
 def compare(*copies, before=lambda nodes: None):
     nodes = {f"n{number}": stopped_node(f"n{number}", *copy) for number, copy in enumerate(copies, 1)}
-    shards = survey_shards(1, (replica for node in nodes.values() for replica in node.replicas()))
+    replicas = [replica for node in nodes.values() for replica in node.replicas()]
+    shards = survey_shards(1, (replace(replica, replica=number) for number, replica in enumerate(replicas, 1)))
     before(nodes)
     return Survey(compare_copies(shards, nodes, lambda name: nullcontext(nodes[name])), [])
 

@@ -125,8 +125,9 @@ class DisagreementSequence(Sequence):
         assert (await self._attempt(recover, {})).document["disagreements"]
         await cluster.down()
         await self._host.reap()
-        for node in (leader, *copied):
-            shutil.rmtree(cluster.layout.node_directory(node))
+        for node in (leader, *copied):  # Their chunk files stay, so no object is lost.
+            for name in ("log", STATE_DIRECTORY):
+                shutil.rmtree(cluster.layout.node_directory(node) / name)
         await self._replace_cluster(recover, {"yes": True}, cluster.directory)
 
     async def _leave_minority_behind(self, shard, leader):
