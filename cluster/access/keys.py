@@ -29,6 +29,8 @@ class SystemKeys(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Whether the keys describe the cluster itself, so that a reset keeps them."""
     noun: str = ""
     """What to call the keys when they show that a cluster is not empty."""
+    own_names: str = ""
+    """A regular expression for what follows the prefix in the service's own keys. Any other key is then a user's."""
 
 
 SYSTEM_KEYS: Mapping[bytes, SystemKeys] = {

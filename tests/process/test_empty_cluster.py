@@ -90,6 +90,10 @@ SMALLEST_DATA = {
     "route": (lambda c: c.native.edge.route("/", [f"http://127.0.0.1:{c.origin.server_port}"]), "routes"),
     "empty SQL table": (lambda c: run_sql(c, "create table orders(id int)"), "SQL"),
     "empty SQL database": (lambda c: run_sql(c, "create database archive"), "SQL"),
+    "SQL schema": (lambda c: run_sql(c, "create schema app"), "SQL"),
+    "SQL enum": (lambda c: run_sql(c, "create type mood as enum('calm')"), "SQL"),
+    "SQL composite type": (lambda c: run_sql(c, "create type pair as (a int, b int)"), "SQL"),
+    "SQL role": (lambda c: run_sql(c, "create role ann login"), "SQL"),
 }
 
 
@@ -100,6 +104,15 @@ def test_the_smallest_data_is_found_and_named(cluster, clients, name):
     create(clients)
     (found,) = find_data(cluster.layout.root)
     assert kind in found
+
+
+@pytest.mark.parametrize("key", ["edge-limit/gold", "{postgres}/dsn"])
+def test_a_key_among_those_of_a_service_is_found_and_named(cluster, clients, key):
+    cluster.reset()
+    clients.native.kv.put(key, "1")
+    found = find_data(cluster.layout.root)
+    clients.native.kv.delete(key)
+    assert found == [f"keys such as {key}"]
 
 
 def test_settings_and_the_traces_of_deleted_data_are_no_data(cluster, clients):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from tenfold.cluster.access.keys import SYSTEM_KEYS, system_prefix_of
 from tenfold.cluster.ports import ReadView
 from tenfold.node.engines.kv.machine import scan_records
@@ -12,6 +14,10 @@ def find_data(machine: object, view: ReadView) -> str:
     for key, _ in scan_records(view):
         if not (prefix := system_prefix_of(key)):
             return "keys"
-        if SYSTEM_KEYS[prefix].holds in ("settings", "data"):
-            return SYSTEM_KEYS[prefix].noun or f"entries below {prefix.decode()}"
+        keys = SYSTEM_KEYS[prefix]
+        if keys.own_names and not re.fullmatch(keys.own_names.encode(), key.removeprefix(prefix)):
+            # A reset keeps the keys below some prefixes, so the user needs the name to delete this one.
+            return f"keys such as {key.decode(errors='replace')}"
+        if keys.holds in ("settings", "data"):
+            return keys.noun or f"entries below {prefix.decode()}"
     return ""

@@ -52,7 +52,7 @@ class PostgresReset(ResetHook):
         if not self._proxy.has_local_primary or not self._proxy.has_valid_lease:
             raise NotExaminable("it has no primary; see `tenfold sql status`")
         try:
-            return "SQL tables or databases" if await has_user_objects(self._server.socket_path) else ""
+            return "SQL tables or other objects" if await has_user_objects(self._server.socket_path) else ""
         except ServerError as error:
             raise NotExaminable(str(error)) from None
 
