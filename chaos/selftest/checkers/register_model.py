@@ -114,7 +114,8 @@ def find_wrong_refusals(operations: list[Operation]) -> Iterator[Operation]:
     This covers services such as S3, whose refusal does not report the version and so takes no part in the search.
     """
     successes = [operation for operation in operations if operation.type == "ok"]
-    version_by_value = {success.value: success.version or ABSENT_VERSION for success in successes}
+    # A delete has no value, so it always counts as a write that may have replaced the expected version.
+    version_by_value = {op.value: op.version or ABSENT_VERSION for op in successes if op.value is not None}
     writes = [operation for operation in operations if operation.is_write and operation.type != "fail"]
     for cas in operations:
         if cas.f != "cas" or cas.error != Code.CONDITION_FAILED.name:
