@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator
 
 from tenfold.chaos.selftest.bugs.patch import collect_bugs, plant
 from tenfold.cluster.raft import election, heartbeat, read_index, replication
-from tenfold.cluster.raft.messages import ReadState
+from tenfold.cluster.raft.messages import NOBODY, ReadState
 from tenfold.cluster.raft.progress import Progress
 from tenfold.cluster.raft.settings import RaftSettings
 from tenfold.cluster.raft.state import NEVER, LeaderState, State
@@ -22,6 +22,7 @@ from tenfold.node.services.node_service import CallContext, NodeService
 from tenfold.proto.gen import node_pb2
 
 ORIGINAL_ON_LEADER_UNREACHABLE = election.on_leader_unreachable
+ORIGINAL_LEASE_READ_INDEX = read_index.lease_read_index
 ORIGINAL_RECORD_ACK = replication.record_ack
 ORIGINAL_START_READ = read_index._start
 ORIGINAL_ON_READ_STATES = ReadQueue.on_read_states
@@ -66,6 +67,20 @@ def lease_for_ever(state: State) -> int | None:
     if state.leadership is not None and state.commit_index >= state.leadership.term_start:
         return state.commit_index
     return None
+
+
+@plant(read_index, "lease_read_index", faults="usual,planned")
+def raft_lease_survives_transfer(state: State) -> int | None:
+    """A leader keeps its lease after it has told its successor to campaign."""
+    leadership = state.leadership
+    if leadership is None:
+        return None
+    transfer = leadership.transferring, leadership.transfer_sent
+    leadership.transferring, leadership.transfer_sent = NOBODY, False
+    try:
+        return ORIGINAL_LEASE_READ_INDEX(state)
+    finally:
+        leadership.transferring, leadership.transfer_sent = transfer
 
 
 @plant(replication, "record_ack", profile="old leaders")

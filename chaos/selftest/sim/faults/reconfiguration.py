@@ -50,7 +50,7 @@ def attack_at_configuration_change(toolkit: FaultToolkit, fault: Fault) -> Fault
     find_change = _learner_with_entries if rng.random() < EARLY_SHARE else _joint_configuration
     while toolkit.loop.now < deadline:
         any_learners = False
-        for leader_node, leader in _all_leaders(toolkit):
+        for leader_node, leader in all_leaders(toolkit):
             change = find_change(leader)
             if change is not None and change not in toolkit.attacked_changes:
                 toolkit.attacked_changes.add(change)
@@ -79,7 +79,7 @@ def _learner_with_entries(leader: Replica) -> ChangeId | None:
     return None
 
 
-def _all_leaders(toolkit: FaultToolkit) -> Iterator[tuple[str, Replica]]:
+def all_leaders(toolkit: FaultToolkit) -> Iterator[tuple[str, Replica]]:
     """Yield every replica that leads a shard, with the name of its node."""
     for name, host in toolkit.cluster.hosts.items():
         if host.node is None:

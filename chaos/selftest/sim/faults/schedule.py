@@ -31,6 +31,7 @@ from tenfold.chaos.selftest.sim.faults import (
     basic,
     damage,
     membership,
+    planned,
     reconfiguration,
     replication,
     stopped_files,
@@ -118,6 +119,10 @@ REPLICAS = FaultKind("replicas", 1.0, (0.0, 0.0), membership.change_replication_
 """Changes the replication factor. It is in no group, so it runs only if it is named."""
 AT_CHANGE = FaultKind("at-change", 1.0, (0.8, 4.0), reconfiguration.attack_at_configuration_change)
 """Attacks a shard while its voters change, so it is useful only with membership changes; see `reconfiguration.py`."""
+AT_TRANSFER = FaultKind("at-transfer", 2.0, (0.05, 2.0), planned.attack_at_transfer)
+AT_INSTALL = FaultKind("at-install", 1.0, (0.5, 2.5), planned.attack_at_installation)
+AT_STEP = FaultKind("at-step", 1.0, (0.05, 2.0), planned.attack_at_change_step)
+"""These three attack the cluster's planned work; see `planned.py`. The last needs membership changes."""
 MOVE_ALL = FaultKind("move-all", 1.0, (0.05, 1.0), basic.change_all_addresses)
 """Restarts every node at a new address. It is rare because it ends whatever other faults have built up."""
 SUCCESSION = FaultKind("succession", 1.0, (0.0, 0.0), traps.depose_successive_leaders)
@@ -148,6 +153,8 @@ RARE_FAULTS = (
     RareFaults(STOPPED_FILE_KINDS, latest_first_s=4.0, mean_pause_s=4.0),
     RareFaults((REPLICAS,), latest_first_s=2.0, mean_pause_s=4.0),
     RareFaults((MOVE_ALL,), latest_first_s=42.0, mean_pause_s=40.0),
+    RareFaults((AT_TRANSFER, AT_INSTALL), latest_first_s=5.0, mean_pause_s=5.0),
+    RareFaults((AT_STEP,), latest_first_s=2.0, mean_pause_s=6.0),
 )
 OWN_KINDS = (*COMMON_KINDS, *DAMAGE_KINDS, *(kind for rare in RARE_FAULTS for kind in rare.kinds), SUCCESSION)
 SHARED_KINDS = tuple(
@@ -174,13 +181,16 @@ CLIENT_FAULTS = (
 CLIENT_KINDS = tuple(kind for rare in CLIENT_FAULTS for kind in rare.kinds)
 ALL_KINDS = MappingProxyType({kind.name: kind for kind in (*OWN_KINDS, *SHARED_KINDS, *CLIENT_KINDS)})
 USUAL_KINDS = (*(kind.name for kind in COMMON_KINDS), MOVE_ALL.name)
+PLANNED_KINDS = (AT_TRANSFER.name, AT_INSTALL.name, AT_STEP.name)
 GROUPS = MappingProxyType(
     {
         "all": (
             *USUAL_KINDS,
             *(kind.name for kind in (*DAMAGE_KINDS, *STOPPED_FILE_KINDS, *MEMBERSHIP_KINDS, AT_CHANGE)),
+            *PLANNED_KINDS,
         ),
         "usual": USUAL_KINDS,
+        "planned": PLANNED_KINDS,
         "none": (),
         "damage": tuple(kind.name for kind in (*DAMAGE_KINDS, *STOPPED_FILE_KINDS)),
         "members": (*(kind.name for kind in MEMBERSHIP_KINDS), AT_CHANGE.name),
@@ -210,7 +220,13 @@ NON_DELAYING_KINDS = frozenset({*GROUPS["prompt"], *GROUPS["damage"], *GROUPS["m
 The age of stale reads is checked only under these, because a replica measures it from when the leader's
 message arrives, not from when it was sent.
 """
-MIXES = (("usual",), ("usual", "damage"), ("usual", "members"), ("all",), ("prompt",))
+MIXES = (
+    ("usual", "planned"),
+    ("usual", "planned", "damage"),
+    ("usual", "planned", "members"),
+    ("all",),
+    ("prompt",),
+)
 """The combinations of groups that seeds use in turn if `--faults` is not given."""
 
 

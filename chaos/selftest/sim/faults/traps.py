@@ -43,7 +43,7 @@ REPLY_DELAY_STEPS = 4
 ATTACK_DELAY_S = (0.0001, 0.05)
 """The range of the delay between an event and the attack, if the attack is not immediate."""
 ACTIONS = ("kill", "kill", "power", "power", "mute", "mute", "isolate", "strand", "pause", "power-all")
-"""What a trap may do; see `_attack`. Repeated entries are more likely."""
+"""What a trap may do; see `attack_node`. Repeated entries are more likely."""
 META_SHARD_SHARE = 0.05
 IMMEDIATE_ATTACK_SHARE = 0.4
 IMMEDIATE_MUTE_SHARE = 0.5
@@ -327,7 +327,7 @@ def _wait_and_attack(
     is_immediate = rng.random() < IMMEDIATE_ATTACK_SHARE or fault.kind == "at-sync"
     yield 0.0 if is_immediate else log_uniform(rng, *ATTACK_DELAY_S)
     actions, for_s = _possible_attacks(fault, rng)
-    toolkit.record(fault.kind, _attack(toolkit, rng.choice(actions), victim, for_s, rng))
+    toolkit.record(fault.kind, attack_node(toolkit, rng.choice(actions), victim, for_s, rng))
 
 
 def _possible_attacks(fault: Fault, rng: random.Random) -> tuple[Sequence[str], float]:
@@ -341,12 +341,12 @@ def _possible_attacks(fault: Fault, rng: random.Random) -> tuple[Sequence[str], 
     return ACTIONS, fault.for_s
 
 
-def _attack(toolkit: FaultToolkit, action: str, victim: str, for_s: float, rng: random.Random) -> str:
+def attack_node(toolkit: FaultToolkit, action: str, victim: str, for_s: float, rng: random.Random) -> str:
     """Carry out one action and describe it, or return "" if nothing was done.
 
     "kill" and "power" crash the victim, "power-all" cuts the power of every running node, "pause" freezes the victim's
-    process, and "mute" blocks its outgoing traffic. "isolate" partitions it from all other nodes, "strand" from all but
-    one, and "spare" does nothing. Nothing is done either if the victim is down.
+    process, and "mute" blocks its outgoing traffic. "deafen" blocks what other nodes send it, "isolate" partitions it
+    from all of them, "strand" from all but one, and "spare" does nothing. Nothing is done either if the victim is down.
     """
     running = toolkit.cluster.running_nodes()
     if action == "spare" or victim not in running:
@@ -363,6 +363,9 @@ def _attack(toolkit: FaultToolkit, action: str, victim: str, for_s: float, rng: 
     if action == "mute":
         toolkit.block([(victim, other) for other in others], for_s)
         return f"{victim} is heard by nobody for {for_s} s"
+    if action == "deafen":
+        toolkit.block([(other, victim) for other in others], for_s)
+        return f"{victim} receives no messages for {for_s} s"
     if action == "strand":
         return toolkit.partition(victim, others[1:], for_s)  # the first of the others stays reachable
     return toolkit.partition(victim, others, for_s)  # "isolate"
