@@ -31,6 +31,7 @@ from tenfold.node.storage import chunks
 from tenfold.proto.gen.blob_pb2 import BlobAnswer, BlobBody, BlobObject, BlobResult, Chunks, ListChunks
 
 ORIGINAL_PUT = Objects.put
+ORIGINAL_CHECK_WRITE_CONDITIONS = ObjectVersions.check_write_conditions
 ORIGINAL_CONFIRM = handover.Handover._confirm
 ORIGINAL_LIST_CHUNKS = ChunkService.list
 ORIGINAL_LIST = Objects.list
@@ -118,6 +119,15 @@ async def empty_disks_sleep(service: ChunkService, request: ListChunks, context:
 @plant(ObjectVersions, "check_write_conditions", workload="blob")
 def blobs_ignore_conditions(versions: ObjectVersions, bucket: str, key: str, conditions: WriteConditions) -> None:
     """A conditional write always succeeds."""
+
+
+@plant(ObjectVersions, "check_write_conditions", workload="blob")
+def blob_if_etag_on_deleted_object(
+    versions: ObjectVersions, bucket: str, key: str, conditions: WriteConditions
+) -> None:
+    """A put with `if_etag` succeeds if the object has been deleted."""
+    if versions.find(bucket, key) is not None:
+        ORIGINAL_CHECK_WRITE_CONDITIONS(versions, bucket, key, conditions)
 
 
 @plant(Objects, "put", found_by="blob-whole")

@@ -6,6 +6,8 @@ version is the number of writes to its key, with which every version id ends.
 Values have several sizes, so that some are stored inline, with the object's metadata, and others in separate chunk
 files. Some are written under another key and then copied, and overwritten versions expire. The counts of references to
 the data, which drive garbage collection, therefore rise above one and fall to zero.
+
+Further clients delete their objects; see `deletions.py`.
 """
 
 from __future__ import annotations
@@ -22,13 +24,15 @@ from tenfold.chaos.selftest.checkers.coverage import recovery_problems
 from tenfold.chaos.selftest.checkers.register import REGISTER_GUARANTEES, check_registers
 from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.history import History
+from tenfold.chaos.selftest.services.blob.deletions import OPERATIONS_PER_LIFE, DeletingClient, recorded_error
 from tenfold.chaos.selftest.services.blob.file_watch import watching_files
 from tenfold.chaos.selftest.services.blob.housekeeping import HOUSEKEEPING, with_housekeeping
 from tenfold.chaos.selftest.services.blob.probes import NOT_CHECKED
 from tenfold.chaos.selftest.workloads.generic import register
+from tenfold.chaos.selftest.workloads.generic.clients import run_together
 from tenfold.chaos.selftest.workloads.generic.intact_files import INTACT_FILES
+from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext
 from tenfold.client.blob.file_objects import Reader
-from tenfold.client.blob.state import s3_error_name
 from tenfold.client.client import Client
 from tenfold.client.kv.results import KvValue
 from tenfold.cluster.errors import Code, TenfoldError
@@ -47,6 +51,8 @@ WRITE_COUNT_DIGITS = 8
 """The number of hexadecimal digits at the end of a version id that count the writes to its key."""
 OPERATIONS_PER_KEY = 20
 """Keys change often, because the final read checks only the data of each key's last value."""
+DELETING_SHARE = 0.15
+"""The rate of the deleting clients, as a share of the other registers'."""
 BUCKET_SETTINGS = BlobSettings(versioning="Enabled", rules=[BlobRule(id="old", older_gone_ms=1, markers_gone=True)])
 """Versions number the writes of a key, and old versions expire at once."""
 
@@ -106,10 +112,7 @@ class BlobRegisters:
         try:
             return _write_count((await self._blob.put(bucket, key, _upload_pieces(value), **condition)).version)
         except TenfoldError as error:
-            # An upload that took too long has the same code as a refusal, but says nothing about the version.
-            if s3_error_name(error) not in ("", "PreconditionFailed", "NoSuchKey"):
-                raise TenfoldError(Code.TRANSACTION_ABORTED, error.message) from None
-            raise
+            raise recorded_error(error) from None
 
     async def get(self, key: str, *, deadline_s: float) -> KvValue | None:
         """Return the value and version of a key, or None if it is absent."""
@@ -120,6 +123,29 @@ class BlobRegisters:
         data = await Reader(self._blob, record).read()
         value = " ".join(data.decode("latin-1").split())  # removes the padding, and accepts corrupt data
         return KvValue(value.encode(), _write_count(record.version))
+
+
+class BlobWorkload(register.RegisterWorkload):
+    """Runs the registers, and a deleting client for each shard."""
+
+    def __init__(self, context: WorkloadContext) -> None:
+        slots = context.slots
+        stores = [BlobRegisters(slot.client) for slot in slots]
+        options = register.RegisterOptions(operations_per_key=OPERATIONS_PER_KEY, rate_per_s=context.rate_per_s)
+        starts = [slot.start for slot in slots]
+        super().__init__(context.recorder, stores, context.shards, context.seed, options, starts)
+        self._deleters = [
+            DeletingClient(self, slots[lane.shard % len(slots)], lane.shard, context.seed) for lane in self.lanes
+        ]
+
+    async def run(self) -> None:
+        mean_pause_s = len(self._deleters) * OPERATIONS_PER_LIFE / (DELETING_SHARE * self._options.rate_per_s)
+        deleting = [client.slot.start(client.run(mean_pause_s), "deletions") for client in self._deleters]
+        await self.run_clients([super().run(), *deleting])
+
+    async def read_back(self) -> None:
+        reading = [client.slot.start(client.read_back(), "read back") for client in self._deleters]
+        await run_together([super().read_back(), *reading])
 
 
 async def _upload_pieces(value: str) -> AsyncIterator[bytes]:
@@ -152,6 +178,7 @@ def check_blobs(history: History, path: Path) -> CheckResult:
 
 
 WORKLOAD = register.register_spec(BlobRegisters, OPERATIONS_PER_KEY)._replace(
+    create=BlobWorkload,
     check=check_blobs,
     guarantees=(*REGISTER_GUARANTEES, *HOUSEKEEPING),
     not_checked=NOT_CHECKED,

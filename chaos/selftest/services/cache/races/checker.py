@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tenfold.chaos.base.report.clock import shown_s
+from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.checkers.occasions import ANY_EFFECT, NodeFaults
 from tenfold.chaos.selftest.checkers.result import CheckResult, Witness, breaking, build_result
@@ -54,7 +55,7 @@ CURRENT = Guarantee(
 COHERENT = Guarantee(
     "coherent",
     "A write-through or write-around database and its store agree on the order of a key's writes.",
-    "A key is written through the cache and in the store at once, and then read from both.",
+    "A key is written through the cache and in the store at once. It is read meanwhile, and then from both.",
     bug="cache-keeps-stale-copies",
     service="cache",
     is_in_all=False,
@@ -92,6 +93,7 @@ def check_races(history: History, path: Path) -> CheckResult:
     faults = NodeFaults(history, ANY_EFFECT)
     witnesses: list[Witness] = []
     occasions: defaultdict[Guarantee, int] = defaultdict(int)
+    reads_in_flight = 0
     for key, operations in by_key.items():
         guarantee = GUARANTEE_BY_MODE[mode_of(key)]
         witnesses += breaking(guarantee, islice(_Key(operations).find_wrong_reads(), 1))
@@ -100,9 +102,13 @@ def check_races(history: History, path: Path) -> CheckResult:
             occasions[guarantee] += _count_reads_after_faults(succeeded, faults)
         elif guarantee is COHERENT:
             occasions[guarantee] += _count_races(succeeded)
+            reads_in_flight += _count_reads_during_store_writes(succeeded)
         else:
             occasions[guarantee] += len(_values(succeeded, *CACHE_PUTS) & _values(succeeded, STORE_GET))
             witnesses += breaking(guarantee, _find_unwritten(succeeded))
+    evidence = {guarantee: text.format(occasions[guarantee]) for guarantee, text in EVIDENCE.items()}
+    if reads_in_flight:
+        evidence[COHERENT] += f", and in {format_count(reads_in_flight, 'read')} during a write to the store"
     return build_result(
         history,
         path,
@@ -112,10 +118,7 @@ def check_races(history: History, path: Path) -> CheckResult:
         keys=len(by_key),
         violations=witnesses,
         undecided=[],
-        guarantees=[
-            guarantee.assess(occasions[guarantee], EVIDENCE[guarantee].format(occasions[guarantee]), witnesses)
-            for guarantee in GUARANTEES
-        ],
+        guarantees=[guarantee.assess(occasions[guarantee], evidence[guarantee], witnesses) for guarantee in GUARANTEES],
     )
 
 
@@ -207,6 +210,18 @@ def _count_reads_after_faults(succeeded: Sequence[Operation], faults: NodeFaults
             writes_ns.append(operation.done_ns)
         elif len(writes_ns) > 1:
             reads += faults.has_hit_between(operation.shard, writes_ns[-1], operation.done_ns)
+    return reads
+
+
+def _count_reads_during_store_writes(succeeded: Sequence[Operation]) -> int:
+    """Count the reads of the cache that began while a write to the store was in flight."""
+    in_flight_until_ns = -1
+    reads = 0
+    for operation in succeeded:
+        if operation.f in STORE_WRITES:
+            in_flight_until_ns = max(in_flight_until_ns, operation.done_ns)
+        elif operation.f in CACHE_READS:
+            reads += operation.invoked_ns < in_flight_until_ns
     return reads
 
 

@@ -2,7 +2,8 @@
 
 A *lane* has a few keys of one database and shard. In each *round* it reads a key, writes it twice at once, and reads it
 again. In a bound database, one of the writes often goes straight to the key-value store, and the reads alternate
-between the cache and the store. Every value is unique.
+between the cache and the store. A third caller reads such a key from the cache while the writes are in flight, when a
+miss could load a value that is about to be replaced. Every value is unique.
 
 Each writer draws its protocol for a round. A Redis write is never repeated. `client.cache` retries as it does for any
 program, so the history also shows whether a retry has undone another write.
@@ -51,6 +52,10 @@ from tenfold.cluster.errors import Code, TenfoldError
 KEYS_PER_LANE = 6
 VALUE_BYTES = 400
 OPERATIONS_PER_ROUND = 6
+"""The reads during the writes are not counted, because their number depends on the cluster's speed."""
+READS_DURING_WRITES_MAX = 3
+READ_PAUSES_S = (0.0, 0.001, 0.004)
+"""One of them precedes each of those reads, so that they meet every stage of a write."""
 DELETE_SHARE = 0.15
 STORE_SHARE = 0.7
 """The share of a bound database's rounds in which one writer uses the store."""
@@ -133,7 +138,7 @@ async def _read_statistics(client: Client) -> bytes:
 
 
 class _Lane:
-    """Two callers on the keys of one database and shard. A durable database chooses its shard, so that is None."""
+    """Three callers on the keys of one database and shard. A durable database chooses its shard, so that is None."""
 
     def __init__(
         self, owner: BaseWorkload, context: WorkloadContext, slot: ClientSlot, database: Database, shard: int | None
@@ -150,6 +155,7 @@ class _Lane:
         deadline_s = SIMULATED_DEADLINE_S if context.processes is None else DEADLINE_S
         self._first = _Caller(owner, slot.client, database, shard, deadline_s)
         self._second = _Caller(owner, slot.client, database, shard, deadline_s)
+        self._reader = _Caller(owner, slot.client, database, shard, deadline_s)
         self._unseen_in_store: set[str] = set()
         """The values that were written to the cache, and have not been read from the store."""
 
@@ -162,7 +168,7 @@ class _Lane:
         rng = self._rng
         if rng.random() < RECONNECT_SHARE:
             self.disconnect()
-        for caller in (self._first, self._second):
+        for caller in (self._first, self._second, self._reader):
             caller.is_native = rng.random() < NATIVE_SHARE
         uses_store = self._database.store and rng.random() < STORE_SHARE
         # A read finds each writer a working connection.
@@ -172,12 +178,23 @@ class _Lane:
         if uses_store:
             second = STORE_DELETE if rng.random() < DELETE_SHARE else STORE_PUT
             self._second.uses_transaction = rng.random() < TRANSACTION_SHARE
-        await run_together(
-            [self._write(self._first, first, key), self._write(self._second, second, key, rng.choice(HEAD_STARTS_S))]
-        )
+        has_written = asyncio.Event()
+
+        async def write_twice() -> None:
+            delay_s = rng.choice(HEAD_STARTS_S)
+            await run_together([self._write(self._first, first, key), self._write(self._second, second, key, delay_s)])
+            has_written.set()
+
+        await run_together([write_twice(), self._read_until(has_written, key)])
         await self._first.call(CACHE_GET, key)
         if uses_store:
             await self._read(STORE_GET, key)
+
+    async def _read_until(self, has_written: asyncio.Event, key: str) -> None:
+        for _ in range(READS_DURING_WRITES_MAX if self._database.store else 0):
+            await asyncio.sleep(self._rng.choice(READ_PAUSES_S))
+            if has_written.is_set() or await self._reader.call(CACHE_GET, key) is None:
+                return
 
     async def _write(self, caller: _Caller, f: str, key: str, delay_s: float = 0.0) -> None:
         if delay_s:
@@ -223,6 +240,7 @@ class _Lane:
     def disconnect(self) -> None:
         self._first.disconnect()
         self._second.disconnect()
+        self._reader.disconnect()
 
 
 class _Caller:

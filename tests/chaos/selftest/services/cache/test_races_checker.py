@@ -73,3 +73,15 @@ def test_a_value_that_the_healed_cache_keeps_must_reach_the_store(reads, step_s,
 def test_writes_that_do_not_overlap_are_no_race():
     assert check("through", "cache-put a; store-put b").guarantees[1].result == "not-exercised"
     assert check("through", "cache-put a | store-put b").guarantees[1].result == "held"
+
+
+@pytest.mark.parametrize(
+    ("script", "ending"),
+    [
+        ("cache-put a | store-put b | cache-get a; cache-get b", "races, and in 1 read during a write to the store"),
+        ("cache-put a | store-put b; cache-get b", "races"),
+    ],
+)
+def test_the_evidence_of_coherence_counts_the_reads_during_a_write(script, ending):
+    (row,) = (row for row in check("through", script).guarantees if row.name == "coherent")
+    assert row.result == "held" and row.evidence.endswith(ending)
