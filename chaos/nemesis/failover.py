@@ -10,14 +10,17 @@ between two chosen requests, so the fault and the probes wait for each other:
 
 Each wait has a limit. A probe that misses its step has no occasion, and the fault goes on without it. The
 random schedule then stages another fault at its end.
+
+A *moment* is a rarer situation with probes of its own. It is staged with the same means; see `schedules/moments.py`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
+from enum import StrEnum
 from typing import Protocol
 
 from tenfold.cluster.handle import ClusterHandle
@@ -29,6 +32,21 @@ STEP_TIMEOUT_S = 10.0
 """Several elections fit into this time, also on a busy host."""
 ELECTION_TIMEOUTS_PER_STEP = 5
 """With a long election timeout, the wait for other leaders lasts this many instead."""
+SYNC_DELAY_TIMEOUTS = 0.4
+"""The delay of a slow sync, in election timeouts. A reply that waits for two must still keep its leader in office."""
+SYNC_DELAY_S_MAX = 0.4
+"""Without the delay, a write takes much less, also on a busy host."""
+
+
+class Moment(StrEnum):
+    """A situation that an ordinary failover does not bring about. Histories and cases store the values."""
+
+    SLOW_SYNCS = "slow-syncs"
+    """Every sync is slow, except on the leader. No leader changes."""
+    PENDING_SYNCS = "pending-syncs"
+    """All nodes lose power while syncs are slow, and the others elect a leader before the old one returns."""
+    TRANSFER = "transfer"
+    """The leader hands over to a successor, and does not learn that the successor has won."""
 
 
 class Leaders(Protocol):
@@ -78,9 +96,17 @@ class Failover:
         self.answered = Rendezvous()
         self.ended = asyncio.Event()
         self.moved_shards: Collection[int] = ()
+        self.successors: Mapping[int, str] = {}
+        """The new leader of each moved shard, if `wait_for_successors` has seen it."""
+        self.sync_delay_s = 0.0
+        """The least time that a sync takes now on every node but `node`, or 0 if that is not certain."""
         self.resumed = asyncio.Event()
         self.claimed_shards: Collection[int] = ()
         """The shards that the victim still claimed to lead after it had resumed."""
+
+    @property
+    def tolerable_sync_delay_s(self) -> float:
+        return round(min(SYNC_DELAY_S_MAX, SYNC_DELAY_TIMEOUTS * self.election_timeout_s), 3)
 
     def note_injection(self) -> None:
         self.injected_at = self.clock()
@@ -99,13 +125,16 @@ class Failover:
 
     async def wait_for_successors(self, cluster: Leaders) -> None:
         """Let the probes go on once other nodes lead the victim's shards, or the time for that is up."""
-        moved_shards: set[int] = set()
+        successors: dict[int, str] = {}
         with suppress(TimeoutError):
             async with asyncio.timeout(max(STEP_TIMEOUT_S, ELECTION_TIMEOUTS_PER_STEP * self.election_timeout_s)):
-                while not moved_shards.issuperset(self.shards):
+                while not successors.keys() >= set(self.shards):
                     await asyncio.sleep(POLL_S)
-                    moved_shards.update(shard for shard, node in (await cluster.leaders()).items() if node != self.node)
-        self.end(moved_shards.intersection(self.shards))
+                    successors |= {
+                        shard: node for shard, node in (await cluster.leaders()).items() if node != self.node
+                    }
+        self.successors = successors
+        self.end(successors.keys() & self.shards)
 
     async def wait_for_answers(self, cluster: Leaders) -> None:
         """Note what the resumed victim claims to lead, and wait until it has answered the probes.
@@ -146,6 +175,22 @@ async def led_data_shards(cluster: Leaders, node: str, probes: FailoverObserver)
     """Return the data shards that a node leads. The probes use the first, so those that they want come first."""
     shards = [shard for shard, leader in sorted((await cluster.leaders()).items()) if shard and leader == node]
     return sorted(shards, key=lambda shard: shard not in probes.wanted_shards)
+
+
+async def prepare_moment(cluster: Leaders, probes: FailoverObserver, election_timeout_s: float) -> Failover | None:
+    """Prepare the probes of a moment in a shard that they want. Return None if it gets no leader in time."""
+    shard = min(probes.wanted_shards)
+    try:
+        async with asyncio.timeout(STEP_TIMEOUT_S):
+            while (leader := (await cluster.leaders()).get(shard)) is None:
+                await asyncio.sleep(POLL_S)
+    except TimeoutError:
+        return None
+    failover = Failover(leader, [shard])
+    failover.election_timeout_s = election_timeout_s
+    await probes.prepare(failover)
+    await failover.follow_leader(cluster)
+    return failover
 
 
 async def stage_failover(

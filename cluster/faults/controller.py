@@ -85,7 +85,9 @@ class Faults(FaultMethods[Injection[RuleHandle]]):
             with suppress(TenfoldError):
                 await self._remove([rule.id])
             raise
-        return RuleHandle(rule, lambda: self._remove([rule.id]), self.hits)
+        handle = RuleHandle(rule, lambda: self._remove([rule.id]), self.hits)
+        handle.unconfirmed_nodes = {*self._addresses(), *rule.nodes} - {state.node for state in states}
+        return handle
 
     async def _check_against_cluster(self, rule: Rule) -> None:
         """Raise an error if the rule names unknown nodes or reuses an id, or if a node cannot follow rules."""

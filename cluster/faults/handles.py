@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Coroutine, Generator
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Generator
 from dataclasses import dataclass
 from typing import Any, Generic, Self, TypeVar
 
@@ -48,6 +48,8 @@ class Handle:
     def __init__(self, undo: Callable[[], Awaitable[object]]) -> None:
         self._undo = undo
         self._is_removed = False
+        self.unconfirmed_nodes: Collection[str] = ()
+        """The nodes that did not respond to the injection, and so may follow the fault only later."""
 
     async def remove(self) -> None:
         """End the fault. This has no effect if it has already ended."""

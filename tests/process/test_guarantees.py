@@ -40,6 +40,16 @@ def test_the_run_without_arguments_passes(tmp_path):
 
 
 @pytest.mark.extended
+@pytest.mark.parametrize(
+    ("faults", "text"), [("slow-disk", "acknowledged before a majority had synced it"), ("power", "lost: ")]
+)
+def test_an_acknowledgement_before_the_sync_is_too_early_and_loses_a_write(faults, text, tmp_path):
+    options = "--faults", faults, "--rounds", 1, "--duration", "3s", "--bug", "log-acknowledged-before-sync"
+    code, results, output = run_chaos(tmp_path, *options)
+    assert (code, results["kv-durable"]) == (1, "violated") and text in output, output
+
+
+@pytest.mark.extended
 def test_connected_services_agree(tmp_path):
     options = "--workload", "connected", "--nodes", 5, "--shards", 4, "--duration", "20s"
     code, results, output = run_chaos(tmp_path, *options)

@@ -14,17 +14,23 @@ from random import Random
 from tenfold.chaos.base.convergence import wait_until_converged
 from tenfold.chaos.base.situations import Situation
 from tenfold.chaos.nemesis.effects import Effect, Step
+from tenfold.chaos.nemesis.failover import Failover, prepare_moment
 from tenfold.chaos.nemesis.fault import Fault
 from tenfold.chaos.nemesis.faults.process import Kill
 from tenfold.chaos.nemesis.schedules.rounds import LEAD_IN_S, STEP_TIMEOUT_S, FaultRounds
+from tenfold.cluster.faults.kinds import Kind
+from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.local.power import cut_power, power_cut_mode
 from tenfold.cluster.protocols import PowerCutMode
 from tenfold.cluster.ring.zones import ZONE_PREFIX
+from tenfold.cluster.topology import Topology
 
 ZONE_OUTAGE_S = 10.0
 """Long enough for Postgres to fail over too."""
 HEAD_START_S = 2.0
 """After all nodes were down, one runs alone for this long, so that clients reach a node without a majority."""
+PENDING_SYNCS = 2
+"""For how many slow syncs the probes write before a staged power cut."""
 AFTERMATH_S = 1.0
 """How long the clients keep running after the last recovery, so that they notice any damage that it has left."""
 
@@ -54,24 +60,33 @@ class MassKills(FaultRounds):
         await super().run(duration_s, rounds)
         await asyncio.sleep(AFTERMATH_S)
 
+    @property
+    def _needs_lead_in(self) -> bool:
+        return not self.is_brief
+
     def _sizes(self) -> list[int]:
         """Return how many nodes the successive rounds hit."""
         nodes = len(self._cluster.nodes)
         return [nodes, nodes // 2 + 1]
 
     async def run_round(self) -> None:
-        cluster = self._cluster
-        if not self.is_brief:
+        if self._needs_lead_in:
             await asyncio.sleep(LEAD_IN_S)
-        nodes = sorted(self._random.sample(cluster.nodes, next(self._victim_counts)))
-        if self.ambush is not None and (situation := next(self._next_aims)):
-            await self.ambush.freeze(nodes, situation)
+        nodes = sorted(self._random.sample(self._cluster.nodes, next(self._victim_counts)))
+        await self._kill_and_restart(nodes)
+        await wait_until_converged(self._cluster, STEP_TIMEOUT_S)
+        for node in nodes:
+            self._steps.record_recovery(node)
+
+    async def _kill_and_restart(self, nodes: Sequence[str]) -> None:
+        await self._aim_at(nodes)
         note = await self._steps.run_on_all("kill", nodes, self._take_down(nodes), joint_fault=self.evidence)
         self._steps.record_joint_fault(self.evidence, nodes, note)
         await self._steps.run_on_all("restart", nodes, self._restart(nodes))
-        await wait_until_converged(cluster, STEP_TIMEOUT_S)
-        for node in nodes:
-            self._steps.record_recovery(node)
+
+    async def _aim_at(self, nodes: Sequence[str]) -> None:
+        if self.ambush is not None and (situation := next(self._next_aims)):
+            await self.ambush.freeze(nodes, situation)
 
     async def _restart(self, nodes: Sequence[str]) -> None:
         if len(nodes) == len(self._cluster.nodes) > 1 and not self.is_brief:
@@ -94,7 +109,10 @@ class KillAll(Fault):
 
 
 class PowerCuts(MassKills):
-    """Cuts the power of all nodes, a majority and one node in turn. A cut tears the unsynced writes."""
+    """Cuts the power of all nodes, a majority and one node in turn. A cut tears the unsynced writes.
+
+    With probes, the first cut hits while the followers' syncs are slow, and the old leader returns last.
+    """
 
     steps = ()
     evidence = "power"
@@ -104,10 +122,48 @@ class PowerCuts(MassKills):
     def _nodes_sync(self) -> bool:
         return power_cut_mode(self._cluster.launcher) is PowerCutMode.SYNC
 
+    @property
+    def _needs_lead_in(self) -> bool:
+        """After other faults there is old data to lose, and the probes write the new."""
+        return super()._needs_lead_in and not (self.follows_schedule and self.pending_sync_probes)
+
     def _sizes(self) -> list[int]:
         # Without syncs, all nodes must go back to the same moment. Otherwise one knows of a commit that the others have
         # forgotten, and stops at an assertion of Raft before the loss can be read back.
         return [*super()._sizes(), 1] if self._nodes_sync else [len(self._cluster.nodes)]
+
+    async def _kill_and_restart(self, nodes: Sequence[str]) -> None:
+        """Stage `Moment.PENDING_SYNCS` once. A leader that returned in time would hide a loss with its own copy."""
+        cluster = self._cluster
+        probes, self.pending_sync_probes = self.pending_sync_probes, None
+        failover = None
+        if probes is not None:
+            failover = await prepare_moment(cluster, probes, Topology.of(await cluster.shard_map()).election_timeout_s)
+        if failover is None:
+            await super()._kill_and_restart(nodes)
+            return
+        cut = self._cut_during_syncs(nodes, failover)
+        note = await self._steps.run_on_all("kill", nodes, cut, joint_fault=self.evidence)
+        self._steps.record_joint_fault(self.evidence, nodes, note)
+        await self._steps.run_on_all("restart", nodes, self._restart_leader_last(nodes, failover))
+
+    async def _cut_during_syncs(self, nodes: Sequence[str], failover: Failover) -> str:
+        followers = tuple(node for node in nodes if node != failover.node)
+        delay_s = failover.tolerable_sync_delay_s
+        async with self._cluster.faults.add(Rule(Kind.SLOW_DISK, followers, amount_s=delay_s)):
+            await asyncio.sleep(PENDING_SYNCS * delay_s)
+            await self._aim_at([failover.node])  # Its next write follows an acknowledgement.
+            note = await self._take_down(nodes)
+        failover.note_injection()
+        return f"{note}; syncs took {delay_s:g} s except on the leader {failover.node}, which returns last"
+
+    async def _restart_leader_last(self, nodes: Sequence[str], failover: Failover) -> None:
+        first, *others = (node for node in nodes if node != failover.node)
+        await self._cluster.restart(first)
+        await asyncio.sleep(HEAD_START_S)
+        await self._cluster.restart(*others)
+        await failover.wait_for_successors(self._cluster)
+        await self._cluster.restart(failover.node)
 
     async def _take_down(self, nodes: Sequence[str]) -> str:
         launcher = self._cluster.launcher

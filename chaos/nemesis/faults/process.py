@@ -83,13 +83,14 @@ class _PauseWithClient(Pause):
             await super().undo()
 
 
+ROLL = Step("roll", "The node handed over its shards, stopped and started again.", Effect.STOPS_CLEANLY, "restart")
+
+
 class RollingRestarts(FaultRounds):
     """Restarts every node cleanly, one at a time. Clients must see no errors."""
 
-    steps = (
-        Step("roll", "The node handed over its shards, stopped and started again.", Effect.STOPS_CLEANLY, "restart"),
-    )
-    evidence = "roll"
+    steps = (ROLL,)
+    evidence = ROLL.name
 
     async def run_round(self) -> None:
         for node in self._cluster.nodes:

@@ -52,8 +52,12 @@ class FaultRounds:
     """Whether many workloads should rest for all its rounds, because they would starve its checks."""
     is_brief = False
     """Whether a round omits the waits that only give further checks their occasion. The clients have written before."""
+    follows_schedule = False
+    """Whether the clients have been writing during other faults."""
     probes: FailoverObserver | None = None
     """The probes for which a subclass may stage its faults."""
+    pending_sync_probes: FailoverObserver | None = None
+    """The probes of `Moment.PENDING_SYNCS`, which a power cut stages."""
     ambush: RoundAmbush | None = None
     """Aims its faults, if the cluster allows that."""
     must_end: Callable[[], bool] = staticmethod(lambda: False)

@@ -10,10 +10,12 @@ from tenfold.chaos.selftest.bugs.patch import Patch, collect_bugs, plant
 from tenfold.cluster.raft import core, follower, output, read_index, reconfigure, replication
 from tenfold.cluster.raft.messages import Message, Ready
 from tenfold.cluster.raft.state import APPEND_REPLY, HEARTBEAT_REPLY, LeaderState, State, send
+from tenfold.node.replication.ready_loop import ReadyLoop, StepResult
 
 ORIGINAL_READY = output.ready
 ORIGINAL_ON_APPEND = follower.on_append
 ORIGINAL_ACCEPT = follower._accept
+ORIGINAL_STEP_DIRTY_REPLICAS = ReadyLoop._step_dirty_replicas
 
 
 @plant(output, "ready")
@@ -26,6 +28,19 @@ def said_before_synced(state: State) -> Ready:
     ready.messages_now += ready.messages_after
     ready.messages_after = []
     return ready
+
+
+@plant(ReadyLoop, "_step_dirty_replicas")
+def log_acknowledged_before_sync(ready_loop: ReadyLoop) -> list[StepResult]:
+    """A follower acknowledges entries once they are written, while its sync still runs.
+
+    Votes still wait for the sync. `messages_now` leave after the round's write, so a kill loses nothing.
+    """
+    steps = ORIGINAL_STEP_DIRTY_REPLICAS(ready_loop)
+    for ready in (step.ready for step in steps):
+        ready.messages_now += [message for message in ready.messages_after if message.kind == APPEND_REPLY]
+        ready.messages_after = [message for message in ready.messages_after if message.kind != APPEND_REPLY]
+    return steps
 
 
 def _commit_up_to(state: State, leadership: LeaderState, index: int) -> None:

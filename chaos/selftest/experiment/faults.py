@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, field
 from functools import partial
@@ -19,10 +19,12 @@ from tenfold.chaos.base.convergence import wait_until_converged
 from tenfold.chaos.nemesis.ambush import Ambush
 from tenfold.chaos.nemesis.catalog import fault_named, step_named
 from tenfold.chaos.nemesis.effects import Effect
+from tenfold.chaos.nemesis.failover import Moment
 from tenfold.chaos.nemesis.faults.clock import ClockFaults
 from tenfold.chaos.nemesis.faults.holders import TimedHolders
 from tenfold.chaos.nemesis.faults.process import Kill, Pause
 from tenfold.chaos.nemesis.runner import Nemesis
+from tenfold.chaos.nemesis.schedules.moments import MomentStager
 from tenfold.chaos.nemesis.schedules.random import RandomSchedule, plan_faults
 from tenfold.chaos.nemesis.schedules.rounds import FaultRounds
 from tenfold.chaos.nemesis.schedules.staged import TimelineProbes
@@ -43,6 +45,7 @@ from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, run_t
 from tenfold.client.core.tasks import cancel_and_wait
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.topology import Topology
 
 WARM_UP_S = 10.0
 """A crowded run keeps two cores busy for its first seconds, in which requests with short deadlines time out.
@@ -78,6 +81,8 @@ class FaultPhase:
     """Once it is set, no further fault begins."""
     inspect: Callable[[], Awaitable[None]] = _do_nothing
     """Checks that the cluster has made up for the tour. The workloads are idle."""
+    moments: Mapping[Moment, FailoverProbes] = field(default_factory=dict)
+    """The moments to stage, with their probes."""
 
     def __post_init__(self) -> None:
         self._sharing = HostSharing(self.workloads if self.options.has_tour else (), self.recorder)
@@ -130,7 +135,9 @@ class FaultPhase:
         keep_node_log = partial(keep_log, self.cluster.layout, into=self.logs)
         rounds = create_rounds(self.cluster, self.recorder, options.seed, self.progress, keep_node_log)
         rounds.is_brief = options.is_brief
+        rounds.follows_schedule = options.has_schedule
         rounds.probes = self.probes
+        rounds.pending_sync_probes = self.moments.get(Moment.PENDING_SYNCS)
         rounds.ambush = ambush
         rounds.must_end = self.must_end.is_set
         effects = step_named(rounds.evidence).effects
@@ -166,6 +173,8 @@ class FaultPhase:
         phase = next(phases)
         if duration_s > 0:
             self.progress(phase)
+            if not options.has_tour:
+                await self._stage_moments()
             # Plan for the whole run, because the schedule's share of it may be too short for every kind of fault.
             plan = plan_faults(options.seed, options.duration_s, options.faults)
             await run_together([timeline.run(), schedule.run(plan, duration_s)])
@@ -179,10 +188,23 @@ class FaultPhase:
                 await schedule.add_aimed_kill()
             await self._finish_schedule(schedule)
 
+    async def _stage_moments(self) -> None:
+        """Stage the moments that come before all scheduled faults. Other writes would get in the probes' way."""
+        if self.moments.keys() <= {Moment.PENDING_SYNCS} or self.nemesis.down:
+            return
+        election_timeout_s = Topology.of(await self.cluster.shard_map()).election_timeout_s
+        stager = MomentStager(self.nemesis, self.cluster, election_timeout_s, self.cluster.restart)
+        with self._sharing.resting():
+            if probes := self.moments.get(Moment.SLOW_SYNCS):
+                await stager.slow_syncs(probes)
+            if probes := self.moments.get(Moment.TRANSFER):
+                await stager.transfer(probes)
+
     async def _run_tour(self, schedule: RandomSchedule, phases: Iterator[Phase]) -> float:
         """Inject the faults of the tour, each followed by a sprint. Return how many seconds that took."""
         now_s = asyncio.get_running_loop().time
         self.progress(next(phases))
+        await self._stage_moments()
         await self._sharing.sprint(self.must_end.is_set)
         await asyncio.sleep(LOAD_S_MIN)
         began_s = now_s()

@@ -9,6 +9,7 @@ import msgspec
 from tenfold.chaos.nemesis.catalog import fault_named, has_effect
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.nemesis.entry import Entry
+from tenfold.chaos.nemesis.failover import Moment
 from tenfold.chaos.selftest.workloads.registry import DEFAULT_WORKLOAD
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology
@@ -26,6 +27,7 @@ REDUCED_INTENSITY = 0.1
 """With more workloads, each runs at this share of its rate, so that they do not overload a small host."""
 SELF_PACED_INTENSITY = 0.4
 """With `--rate`, only those that keep their own pace are slowed down, and less, unless sequences need the host."""
+REPLICAS_MIN = 3
 FULL_DURATION_S = 15.0
 """A shorter run has fewer sequences, so that their last round does not dominate its time."""
 
@@ -124,6 +126,25 @@ class Options(msgspec.Struct, frozen=True):
     def has_tour(self) -> bool:
         """Whether the scheduled faults begin with one of each kind; see `tour.py`."""
         return self.has_random_faults and not self.timeline and (self.is_quick or self.favours_sequences)
+
+    @property
+    def keeps_data(self) -> bool:
+        """Whether the cluster is meant to lose nothing with a node, or in a power cut."""
+        return self.sync and min(self.nodes, self.replicas) >= REPLICAS_MIN
+
+    @property
+    def moments(self) -> list[Moment]:
+        """The moments to stage. A tour of many services under kills has two that `faults` does not name."""
+        if not self.keeps_data or self.timeline:
+            return []
+        faults = {fault_named(name).name for name in self.faults}
+        tours_services = self.has_tour and self.has_many_workloads and self.aims_faults and "kill" in faults
+        is_wanted = {
+            Moment.SLOW_SYNCS: tours_services or "slow-disk" in faults,
+            Moment.TRANSFER: tours_services and "partition" in faults,
+            Moment.PENDING_SYNCS: "power" in faults,
+        }
+        return [moment for moment in Moment if is_wanted[moment]]
 
     @property
     def obstacle_to_probes(self) -> str:

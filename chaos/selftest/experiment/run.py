@@ -20,6 +20,7 @@ from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.nemesis.catalog import cuts_clients, step_named
 from tenfold.chaos.nemesis.client_links import ClientLinks
 from tenfold.chaos.nemesis.effects import Effect
+from tenfold.chaos.nemesis.failover import Moment
 from tenfold.chaos.nemesis.faults.clock import ClockFaults
 from tenfold.chaos.nemesis.real_target import PausableWorkers, RealTarget
 from tenfold.chaos.nemesis.runner import Nemesis
@@ -187,6 +188,7 @@ class _Experiment:
         self._worker_histories = directory / "parts"
         self._logs = directory / LOGS
         self._probes: FailoverProbes | None = None
+        self._moments: dict[Moment, FailoverProbes] = {}
         self._alarms = Alarms(progress)
         self._monitor: RecoveryMonitor  # created with the history
         self._canary_client = follow_partitions(create_client(cluster), self._links)
@@ -339,6 +341,7 @@ class _Experiment:
         stage = create_stage(self._options, self._cluster, self._links, recorder, has_twin=has_twin)
         runner = ScenarioRunner(stage, scenarios)
         self._probes = runner.failovers
+        self._moments = runner.moments
         return [await self._open_workload("scenarios", lambda _: runner, context)]
 
     async def _run_workloads(self, workloads: Sequence[BaseWorkload], context: WorkloadContext) -> None:
@@ -408,6 +411,7 @@ class _Experiment:
                 progress=self._progress,
                 must_end=self._alarms.raised if self._options.fails_fast else asyncio.Event(),
                 inspect=inspect,
+                moments=self._moments,
             ).run()
 
 

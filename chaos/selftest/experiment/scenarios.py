@@ -14,18 +14,11 @@ from tenfold.chaos.selftest.tap.connections import follow_partitions
 from tenfold.client.clusters import create_client
 from tenfold.cluster.handle import ClusterHandle
 
-REPLICAS_MIN = 3
-
-
-def suits_journeys(options: Options) -> bool:
-    """Return whether the cluster is meant to keep its data. A journey would blame its call for an expected loss."""
-    return options.sync and min(options.nodes, options.replicas) >= REPLICAS_MIN
-
 
 def choose_scenarios(options: Options, recorder: Recorder, *, has_twin: bool) -> list[Scenario]:
     """Return the scenarios that suit the run, and record what keeps a probe from its occasion."""
     scenarios = scenarios_of(options.workloads)
-    probes = [probe for probe in scenarios if not probe.is_journey]
+    probes = [probe for probe in scenarios if not probe.is_journey and probe.moment in (None, *options.moments)]
     if not options.small_limits:
         probes = [probe for probe in probes if not isinstance(probe.trigger, InBackground)]
     if advice := options.obstacle_to_probes:
@@ -37,7 +30,7 @@ def choose_scenarios(options: Options, recorder: Recorder, *, has_twin: bool) ->
             advice = f"needs a staged failover; add `faults: [{probe.guarantee.faults}]`"
             recorder.record_probe("info", probe.name, note=advice)
     # Like the sequences, journeys need a temporary cluster with faults, on a host that is not crowded.
-    has_journeys = has_twin and suits_journeys(options)
+    has_journeys = has_twin and options.keeps_data  # A journey would blame its call for an expected loss.
     return [*probes, *(scenario for scenario in scenarios if scenario.is_journey and has_journeys)]
 
 

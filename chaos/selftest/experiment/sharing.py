@@ -1,6 +1,7 @@
 """Decides who has the host at each moment of a tour. Together, the checks would need several times two cores.
 
 | when                         | sequences       | workloads | journeys |
+| in a staged moment           | rest            | rest      | rest     |
 | while the probes prepare     | hold            | run       | rest     |
 | from a fault to its recovery | run with pauses | run       | run      |
 | in the sprint after it       | run             | rest      | rest     |
@@ -11,7 +12,7 @@ A journey that rests keeps its call open, and continues it when the next fault b
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
 
 from tenfold.chaos.nemesis.catalog import step_named
 from tenfold.chaos.selftest.history import Event, Recorder
@@ -28,6 +29,7 @@ class HostSharing:
 
     def __init__(self, workloads: Sequence[BaseWorkload], recorder: Recorder) -> None:
         self._recorder = recorder
+        self._workloads = workloads
         self._sequences = next((workload for workload in workloads if isinstance(workload, SequenceRunner)), None)
         self._others = [workload for workload in workloads if workload is not self._sequences]
         self._scenarios = [workload for workload in workloads if isinstance(workload, ScenarioRunner)]
@@ -36,6 +38,9 @@ class HostSharing:
         if self._sequences is not None:
             with _resting(self._others):
                 await self._sequences.sprint(SPRINT_S_MAX, must_end)
+
+    def resting(self) -> AbstractContextManager[None]:
+        return _resting(self._workloads)
 
     @asynccontextmanager
     async def expecting_fault(self, *, holds_to_end: bool = False) -> AsyncIterator[None]:

@@ -4,7 +4,8 @@ A `Scenario` is a guarantee, a function and a trigger. It runs on a `Stage`, whi
 
 A *probe* is a short scenario, and one execution of it is a *trial*. It prepares its data, waits for a staged failover
 (`nemesis/failover.py`), and then checks that data. A background probe stages nothing. It repeats under whatever faults
-there are, and succeeds only once it has seen work that no request starts, such as retention.
+there are, and succeeds only once it has seen work that no request starts, such as retention. The probe of a *moment*
+waits for a rarer situation than a failover, such as slow syncs on a majority of the nodes.
 
 A *journey* lasts for the whole run, and uses the client as the manual's examples do. It keeps an iterator, a transfer,
 a lock or a loader open until a *disruption* begins, and continues at that moment. A disruption is a fault of nodes, or

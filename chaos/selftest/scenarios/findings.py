@@ -7,7 +7,8 @@ fail   a violation, which `note` describes; `lost_writes` counts the acknowledge
 info   nothing, for the reason in `note`
 
 A trial's result follows its calls (`recorded_calls.py`). Each `ok` is one occasion. An `info` leaves the guarantee
-undecided if it has an `error`, which no fault explains.
+undecided if it has an `error`, which no fault explains. The result of a moment's probe names the moment in `key`, and
+its `ok` has the observation in `note`.
 
 A journey begins with an `invoke`, and its events name it in `key`. The `result` of its `ok` is a `Tally`, and that of
 its `fail` lists the disconnections since `occurred_ns`, when all was right. Its `info` always leaves it undecided.
@@ -30,7 +31,7 @@ from tenfold.chaos.selftest.checkers.register import LINEARIZABLE
 from tenfold.chaos.selftest.checkers.result import CheckResult, Witness
 from tenfold.chaos.selftest.history import NEVER_NS, Event, History, HistoryError, line_of_event
 from tenfold.chaos.selftest.scenarios.recorded_calls import calls_before
-from tenfold.chaos.selftest.scenarios.scenario import InBackground, Scenario
+from tenfold.chaos.selftest.scenarios.scenario import InBackground, Scenario, main_scenarios
 
 R = TypeVar("R")
 
@@ -56,15 +57,16 @@ class Findings(NamedTuple):
 def add_scenario_findings(check: CheckResult, history: History, scenarios: Iterable[Scenario]) -> CheckResult:
     """Return a workload's result with the findings of its scenarios. Its guarantees must have their full names.
 
-    The guarantee of journeys gets a row only if they ran or were required. Raises HistoryError.
+    A guarantee of journeys or of a moment alone gets a row only if they ran or it was required. Raises HistoryError.
     """
     rows = {row.name: row for row in check.guarantees}
     shown = {event.f for event in history.probes}.union(history.header.options.get("require", ()))
-    for name, scenario in {scenario.name: scenario for scenario in scenarios}.items():
-        if scenario.is_journey and name not in shown:
+    for scenario in main_scenarios(scenarios):
+        name = scenario.name
+        if (scenario.is_journey or scenario.moment) and name not in shown:
             continue
         row, violations, undecided, lost = check_scenario(history, scenario)
-        rows[name] = _merge(scenario, row, rows.get(name))
+        rows[name] = _merge(scenario, row, _with_moments(rows[name], history) if name in rows else None)
         if violations or undecided:
             # A probe's writes are no operations of the history, so those that were lost have not been counted yet.
             result = msgspec.structs.replace(check.result, acknowledged=check.result.acknowledged + lost)
@@ -87,10 +89,19 @@ def _merge(scenario: Scenario, probed: Assessment, checked: Assessment | None) -
     return min(checked, probed, key=lambda row: MOST_TELLING_FIRST.index(row.result))
 
 
+def _with_moments(row: Assessment, history: History) -> Assessment:
+    """Return the row with what the probes of moments have observed, if the guarantee held."""
+    if row.result is not GuaranteeResult.HELD:
+        return row
+    notes = (event.note for event in history.probes if (event.f, event.type) == (row.name, "ok") and event.key)
+    return msgspec.structs.replace(row, evidence="; ".join([row.evidence, *filter(None, dict.fromkeys(notes))]))
+
+
 def _check_trials(history: History, probe: Scenario) -> Findings:
     events = [event for event in history.probes if event.f == probe.name]
     is_background = isinstance(probe.trigger, InBackground)
-    passed = [event for event in events if event.type == "ok"]
+    own_events = [event for event in events if event.key in (None, probe.moment)]
+    passed = [event for event in own_events if event.type == "ok"]
     if is_background:  # Any other trial has had a failover of its own shard.
         faults = faults_of_service(history, probe.guarantee.service)
         passed = [event for event in passed if event.time > faults.first_ns(event.shard)]
@@ -98,10 +109,14 @@ def _check_trials(history: History, probe: Scenario) -> Findings:
     failures = [event for event in events if event.type == "fail"]
     violations = [_trial_witness(event, history) for event in failures]
     undecided = [event.note or "" for event in events if event.error]
-    obstacles = [event.note or "" for event in events if event.type == "info"]
+    obstacles = [event.note or "" for event in own_events if event.type == "info"]
     guarantee = probe.guarantee._replace(name=probe.name, advice=obstacles[-1] if obstacles else probe.guarantee.advice)
-    evidence = f"{probe.observation}, in {format_count(trials, 'trial' if is_background else 'failover')}"
+    evidence = (
+        f"{probe.observation}, in {format_count(trials, 'trial' if is_background or probe.moment else 'failover')}"
+    )
     row = guarantee.assess(trials, evidence, violations, undecided)
+    if probe.moment is None:
+        row = _with_moments(row, history)
     return Findings(row, violations, undecided, lost=sum(event.lost_writes for event in failures))
 
 

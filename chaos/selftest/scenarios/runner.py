@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
 from random import Random
 
-from tenfold.chaos.nemesis.failover import Failover
+from tenfold.chaos.nemesis.failover import Failover, Moment
 from tenfold.chaos.selftest.checkers.injected_faults import injected_faults
 from tenfold.chaos.selftest.history import CLUSTER, Event, EventType, Json
 from tenfold.chaos.selftest.scenarios.disconnections import AlreadyViolated, supervise
@@ -39,15 +39,24 @@ class ScenarioRunner(BaseWorkload):
         self._stage = stage
         self._scenarios = [scenario for scenario in scenarios if stage.can_run(scenario)]
         self._exercised: set[Scenario] = set()
-        self._violated: set[str] = set()
+        self._violated: set[tuple[str, Moment | None]] = set()
         self._trials: list[asyncio.Task[None]] = []
         self._background_trials: dict[Scenario, asyncio.Task[None] | None] = {}
         self._journeys: dict[Journey, asyncio.Task[None]] = {}
         self._course = Course(stage, self)
-        staged = {probe: probe.trigger for probe in self._scenarios if isinstance(probe.trigger, OnFailover)}
-        self.failovers = FailoverProbes(stage, staged, self._start_trial, self._exercised) if staged else None
+        self.failovers = self._group_probes(None)
         """Takes part in staged failovers. It is None if no scenario needs one."""
+        self.moments = {moment: probes for moment in Moment if (probes := self._group_probes(moment))}
+        """The probes of each moment that has any."""
         stage.recorder.fault_listeners.append(self._notice_fault)
+
+    def _group_probes(self, moment: Moment | None) -> FailoverProbes | None:
+        staged = {
+            probe: probe.trigger
+            for probe in self._scenarios
+            if isinstance(probe.trigger, OnFailover) and probe.moment is moment
+        }
+        return FailoverProbes(self._stage, staged, self._start_trial, self._exercised) if staged else None
 
     async def _execute(
         self, scenario: Scenario, execution: Trial | Journey, run: Callable[[], Awaitable[None]]
@@ -63,7 +72,7 @@ class ScenarioRunner(BaseWorkload):
             pass
         except Violated as violation:
             self._exercised.add(scenario)
-            self._violated.add(scenario.name)
+            self._violated.add((scenario.name, scenario.moment))
             record("fail", note=str(violation), lost_writes=violation.lost, **execution.circumstances(violation))
         except Unfinished as problem:
             record("info", note=f"{execution} {problem}", error="TIMED_OUT")
@@ -77,7 +86,7 @@ class ScenarioRunner(BaseWorkload):
             record("info", note=note, error=None if is_outage(error) else error.code.name)
         else:
             self._exercised.add(scenario)
-            record("ok", result=execution.tally)
+            record("ok", result=execution.tally, note=scenario.observation if scenario.moment else None)
             if isinstance(scenario.trigger, InBackground):
                 shard = execution.identity["shard"]
                 self.recorder.record(
@@ -88,7 +97,7 @@ class ScenarioRunner(BaseWorkload):
 
     def _start_trial(self, probe: Scenario, failover: Failover, shard: int) -> asyncio.Task[None] | None:
         """A probe that has found a violation is not repeated. Its result is final, and may take a minute to reach."""
-        if probe.name in self._violated:
+        if (probe.name, probe.moment) in self._violated:
             return None
         trial = Trial(self._stage, probe, len(self._trials) + 1, failover, shard)
 
@@ -123,7 +132,8 @@ class ScenarioRunner(BaseWorkload):
         async def run() -> None:
             self.recorder.record_probe("invoke", scenario.name, **journey.identity)
             await journey.client.start()
-            await run_beside(scenario.function(journey), supervise(journey, lambda: scenario.name in self._violated))
+            supervision = supervise(journey, lambda: (scenario.name, None) in self._violated)
+            await run_beside(scenario.function(journey), supervision)
 
         self._journeys[journey] = self._stage.start(self._execute(scenario, journey, run), prefix)
 
@@ -154,8 +164,9 @@ class ScenarioRunner(BaseWorkload):
                 self._repeat_background_probes(turn)
             if await self.wait_for_stop(STEP_S if self.quiet else self._stage.background_pause_s):
                 break
-        if self.failovers is not None:
-            self.failovers.release()
+        for probes in (self.failovers, *self.moments.values()):
+            if probes is not None:
+                probes.release()
 
     async def become_idle(self) -> bool:
         """Disconnect the journeys too, because their heartbeats and long polls would keep the services awake."""

@@ -7,10 +7,11 @@ host's speed: a time is only used as a lower bound, and patience is counted in a
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, NamedTuple
 
 from tenfold.chaos.base.situations import Situation
+from tenfold.chaos.nemesis.failover import Moment
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.cluster.errors import Code, TenfoldError
 
@@ -31,6 +32,10 @@ class OnFailover(NamedTuple):
     """Whether the followers must get entries whose commit the old leader never learns of."""
     routing_key: bytes | None = None
     """Selects the shard, if the probe's data cannot be placed in any shard."""
+    moment: Moment | None = None
+    """The moment that it needs in place of an ordinary failover.
+
+    If its guarantee has another scenario, its successful trials add to the evidence, but are no occasions."""
 
 
 class InBackground(NamedTuple):
@@ -71,6 +76,19 @@ class Scenario(NamedTuple):
     @property
     def asks_deposed(self) -> bool:
         return isinstance(self.trigger, OnFailover) and self.trigger.asks_deposed
+
+    @property
+    def moment(self) -> Moment | None:
+        return self.trigger.moment if isinstance(self.trigger, OnFailover) else None
+
+
+def main_scenarios(scenarios: Iterable[Scenario]) -> list[Scenario]:
+    """Return one scenario for each guarantee. The probe of a moment stands for one only if it has no other."""
+    by_name: dict[str, Scenario] = {}
+    for scenario in scenarios:
+        if scenario.moment is None or scenario.name not in by_name:
+            by_name[scenario.name] = scenario
+    return list(by_name.values())
 
 
 def journeys(guarantee: Guarantee, *functions: Callable[[Any], Awaitable[None]]) -> tuple[Scenario, ...]:

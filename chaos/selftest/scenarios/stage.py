@@ -7,6 +7,7 @@ Whoever sets a stage up runs a `ScenarioRunner` like any workload, and injects t
 
 * It records each fault with the stage's recorder, and `healed` in the end. Journeys continue their calls then.
 * It stages some faults for `ScenarioRunner.failovers`, in the steps of `nemesis/failover.py`.
+* It may stage the moments of `ScenarioRunner.moments`.
 """
 
 from __future__ import annotations

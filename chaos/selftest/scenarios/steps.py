@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 
-from tenfold.chaos.selftest.scenarios.scenario import NoOccasion, Violated
+from tenfold.chaos.nemesis.failover import Moment
+from tenfold.chaos.selftest.scenarios.scenario import NoOccasion, OnFailover, Violated
 from tenfold.chaos.selftest.scenarios.trial import Trial
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
+from tenfold.client.core.tasks import cancel_and_wait
 from tenfold.cluster.errors import TenfoldError
 
 POLL_S = 0.1
@@ -26,12 +28,22 @@ SPANNING_TIMER_S = 6.0
 ENDLESS_S = 3000.0
 """Longer than any trial, and shorter than the largest jump of a wall clock."""
 WRITE_PAUSE_S = 0.02
+SECOND_WRITE_SYNCS = 0.5
+"""The share of a slow sync that passes between a timed write's acknowledgement and the next write.
+
+A follower that acknowledges too soon may be busy with another sync, which can make the first write look correct. It
+begins the next sync as it replies, so the second write has to wait only for the rest of that."""
 
 Write = Callable[[str], Awaitable[object]]
 
 ADD_FAILOVERS = "add --faults kill, with at least three replicas"
 USE_SMALL_LIMITS = "use --faults kill on a temporary cluster, without --shipped-limits or --no-sync"
 ADD_PAUSES = "add --faults pause, with at least three replicas"
+
+DURING_SLOW_SYNCS = OnFailover(moment=Moment.SLOW_SYNCS)
+WAITED_FOR_SYNCS = "writes waited for a majority's slow syncs"
+BEFORE_POWER_CUT = OnFailover(moment=Moment.PENDING_SYNCS)
+KEPT_WITHOUT_LEADER = "followers alone kept the last writes before a power cut"
 
 
 async def eventually(has_happened: Callable[[], Awaitable[bool]], problem: str) -> None:
@@ -112,6 +124,51 @@ async def write_through_failover(trial: Trial, writers: Sequence[Write], pause_s
         with suppress(NoOccasion):  # The earlier writes must be checked in any case.
             await trial.ask_deposed_leader(lambda: write_one(writers[0]))
     return acknowledged
+
+
+async def check_waits_for_syncs(trial: Trial, writers: Mapping[str, Write]) -> None:
+    """Check that no write is acknowledged before a majority can have synced it. `writers` are by what they write.
+
+    Every majority has a node whose syncs are delayed, and the sync that covers a write begins after the write was sent.
+    The delay is therefore a lower bound, which a slow host cannot break.
+    """
+
+    async def write_timed(noun: str, write: Write) -> None:
+        """Start a write, and return once it is acknowledged or has waited for long enough."""
+        name = trial.new_name()
+        sent_at = trial.now_s()
+        writes[noun] = pending = asyncio.ensure_future(write(name))
+        with suppress(TimeoutError):
+            async with asyncio.timeout(delay_s):
+                await asyncio.shield(pending)
+        waited_s = trial.now_s() - sent_at
+        if not trial.sync_delay_s:
+            raise NoOccasion("the syncs did not stay slow for long enough")
+        if pending.done() and waited_s < CLOCK_RATIO * delay_s - TIMING_SLACK_S:
+            pending.result()
+            raise Violated(
+                f"acknowledged before a majority had synced it: the {noun} {name} took {waited_s * 1000:.0f} ms, "
+                f"while each sync took {delay_s * 1000:.0f} ms on every node but {trial.victim}"
+            )
+
+    async def write_twice(noun: str, write: Write) -> None:
+        await write_timed(noun, write)
+        await writes[noun]
+        await asyncio.sleep(SECOND_WRITE_SYNCS * delay_s)
+        await write_timed(noun, write)
+
+    writes: dict[str, asyncio.Task[object]] = {}
+    for write in writers.values():  # This opens the connections.
+        await write(trial.new_name())
+    await trial.wait_for_fault()
+    if not (delay_s := trial.sync_delay_s):
+        raise NoOccasion("a node did not confirm that its syncs are slow")
+    try:
+        await run_together(write_twice(noun, write) for noun, write in writers.items())
+        trial.leave()
+        await asyncio.gather(*writes.values())
+    finally:
+        await cancel_and_wait([*writes.values()])
 
 
 def require_all(acknowledged: Sequence[str], stored: Collection[str]) -> None:

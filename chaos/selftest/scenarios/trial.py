@@ -11,7 +11,7 @@ from functools import partial
 from random import Random
 from typing import Any, TypeVar
 
-from tenfold.chaos.nemesis.failover import STEP_TIMEOUT_S, Failover
+from tenfold.chaos.nemesis.failover import STEP_TIMEOUT_S, Failover, Moment
 from tenfold.chaos.selftest.history import Json
 from tenfold.chaos.selftest.scenarios.recorded_calls import CallRecorder
 from tenfold.chaos.selftest.scenarios.scenario import NoOccasion, OnFailover, Scenario, Violated
@@ -45,7 +45,10 @@ class Trial:
         self.now_s = stage.now_s
         self.identity: dict[str, Json] = {"shard": shard, "trial": number}
         needs = probe.trigger if isinstance(probe.trigger, OnFailover) else OnFailover()
-        self.asks_deposed = asks_deposed = failover.is_pause and (needs.asks_deposed or needs.may_ask_deposed)
+        if needs.moment is not None:
+            self.identity["key"] = needs.moment.value
+        asks_paused = failover.is_pause and (needs.asks_deposed or needs.may_ask_deposed)
+        self.asks_deposed = asks_deposed = asks_paused or needs.moment is Moment.TRANSFER
         prefix = f"probe-{stage.seed}-{number - 1}"
         self.rng = Random(prefix)
         self._failover = failover
@@ -53,7 +56,8 @@ class Trial:
         self._names = (f"{prefix}-{number}" for number in itertools.count(1))
         self._prepared = failover.prepared.expect()
         self._asked = failover.asked.expect() if asks_deposed else asyncio.Event()
-        self._answered = failover.answered.expect() if asks_deposed else asyncio.Event()
+        holds_fault = asks_deposed or needs.moment is Moment.SLOW_SYNCS
+        self._answered = failover.answered.expect() if holds_fault else asyncio.Event()
         self._has_asked_too_late = False
         self._tap = Tap(self.unrecorded_client)
 
@@ -107,8 +111,23 @@ class Trial:
     def is_deposed_leader_running(self) -> bool:
         return self._failover.asked.has_passed
 
+    @property
+    def election_timeout_s(self) -> float:
+        return self._failover.election_timeout_s
+
+    @property
+    def sync_delay_s(self) -> float:
+        """The least time that a majority's syncs take now. It is 0 before they are slow, and for good afterwards."""
+        return self._failover.sync_delay_s
+
     async def fail_over(self) -> None:
         """Let the fault happen, and return once the shard has changed its leader. Raises NoOccasion."""
+        await self.wait_for_fault()
+        if self._shard not in self._failover.moved_shards:
+            raise NoOccasion(f"shard {self._shard} got no new leader during the fault")
+
+    async def wait_for_fault(self) -> None:
+        """Let the fault happen, and return once it has had its effect, or its time. Raises NoOccasion."""
         if self.asks_deposed and not self._prepared.is_set():
             with suppress(ChannelBroken, TenfoldError, TimeoutError):  # This call only opens the connection.
                 await self._spare_channel().call("Node", "Status", node_pb2.StatusRequest(), timeout_s=STEP_TIMEOUT_S)
@@ -116,8 +135,6 @@ class Trial:
             raise NoOccasion("the probe was not ready before the fault")
         self._prepared.set()
         await self._failover.ended.wait()
-        if self._shard not in self._failover.moved_shards:
-            raise NoOccasion(f"shard {self._shard} got no new leader during the fault")
 
     def _spare_channel(self) -> Channel:
         """Return a connection to the victim that stays idle until the deposed leader is asked.
@@ -188,6 +205,19 @@ class Trial:
         self.resume_deposed_leader()
         return await self._intercepting(misdirect, send())
 
+    async def ask_successor(self, send: Callable[[], Awaitable[R]]) -> R:
+        """Make a request whose first attempt goes to the new leader. The old one would hold it until it steps down."""
+        successors = [self.client._router.channel(self._failover.successors[self._shard])]
+
+        async def redirect(channel: Channel, request: node_pb2.CallRequest, timeout_s: float) -> node_pb2.CallReply:
+            if successors:
+                successor = successors.pop()
+                assert isinstance(successor, TappedChannel)
+                channel = successor.inner
+            return await send_call(channel, request, timeout_s)
+
+        return await self._intercepting(redirect, send())
+
     async def _call_deposed(
         self, deposed: Channel, request: node_pb2.CallRequest, timeout_s: float
     ) -> node_pb2.CallReply:
@@ -209,8 +239,10 @@ class Trial:
 
     async def require_unaware_leader(self) -> None:
         """Raise NoOccasion unless the deposed leader still took itself for the leader when it was asked."""
-        await self._failover.resumed.wait()
-        if self._has_asked_too_late or self._shard not in self._failover.claimed_shards:
+        if self._failover.is_pause:
+            await self._failover.resumed.wait()
+        has_claimed_shard = not self._failover.is_pause or self._shard in self._failover.claimed_shards
+        if self._has_asked_too_late or not has_claimed_shard:
             raise NoOccasion("the old leader had stepped down before it was asked")
 
     @property

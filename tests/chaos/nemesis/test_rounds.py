@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock, call
+from unittest.mock import AsyncMock, Mock, call
 
 import pytest
 
@@ -14,7 +16,9 @@ from tenfold.chaos.nemesis.faults import outages, process
 from tenfold.chaos.nemesis.faults.process import RollingRestarts
 from tenfold.chaos.selftest.history import Recorder, make_header, read_history
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.local.rolling import Restarted
+from tests.chaos.nemesis.fake_cluster import FakeCluster
 from tests.client import virtual_time
 
 
@@ -68,3 +72,36 @@ def test_after_all_nodes_were_down_one_starts_first_unless_the_run_is_brief(
         rounds.is_brief = is_brief
         virtual_time.run(rounds.run(0.0))
     assert cluster.restart.await_args_list == restarts
+
+
+def test_the_first_power_cut_meets_slow_syncs_and_the_old_leader_returns_after_the_election(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    steps: list[object] = []
+
+    @asynccontextmanager
+    async def add_rule(rule: Rule) -> AsyncIterator[None]:
+        steps.append((rule.kind, rule.nodes))
+        yield
+
+    async def leaders() -> dict[int, str]:
+        if ("n3",) not in steps:
+            return {1: "n2"}
+        steps.append("elected")
+        return {1: "n3"}
+
+    async def cut_power(*_: object) -> int:
+        steps.append("cut")
+        return 0
+
+    monkeypatch.setattr(outages, "wait_until_converged", AsyncMock())
+    monkeypatch.setattr(outages, "cut_power", cut_power)
+    monkeypatch.setattr(outages.PowerCuts, "_nodes_sync", True)
+    cluster = AsyncMock(nodes=["n1", "n2", "n3"], launcher=Mock(), leaders=leaders, faults=Mock(add=add_rule))
+    cluster.shard_map = FakeCluster().shard_map
+    cluster.restart.side_effect = lambda *nodes: steps.append(nodes)
+    with Recorder(tmp_path / "h", make_header(1, {}, {})) as recorder:
+        rounds = outages.PowerCuts(cluster, recorder)
+        rounds.pending_sync_probes = AsyncMock(wanted_shards=[1])
+        virtual_time.run(rounds.run(0.0, rounds=2))
+    assert steps[:-1] == [("slow-disk", ("n1", "n3")), "cut", ("n1",), ("n3",), "elected", ("n2",), "cut"]

@@ -74,3 +74,21 @@ def test_fail_fast_ends_the_faults_of_a_long_run_and_leaves_every_node_running(e
     cluster, events, seconds = run_faults(options, end_after_s=end_after_s)
     assert seconds < end_after_s + 1 and cluster.up == set(cluster.nodes)
     assert FAILED_FAST in [event.f for event in events] and "fail" not in [event.type for event in events]
+
+
+SERVICES = {"workloads": ("kv", "lock", "queue", "stream", "blob", "redis"), "aims_faults": True}
+
+
+@pytest.mark.parametrize(
+    ("options", "moments"),
+    [
+        (Options(faults=("kill", "pause", "cut", "power"), **SERVICES), ["slow-syncs", "pending-syncs", "transfer"]),
+        (Options(is_quick=True, **SERVICES), ["slow-syncs"]),
+        (Options(is_quick=True, aims_faults=True), []),
+        (Options(faults=("slow-disk", "cut")), ["slow-syncs"]),
+        (Options(faults=("slow-disk", "power"), replicas=1), []),
+        (Options(faults=("slow-disk", "power"), sync=False), []),
+    ],
+)
+def test_a_moment_needs_its_fault_or_a_tour_of_many_services_and_a_cluster_that_keeps_its_data(options, moments):
+    assert options.moments == moments

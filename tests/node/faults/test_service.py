@@ -100,6 +100,7 @@ async def test_a_node_that_was_away_learns_new_rules_and_brings_no_removed_one_b
     nodes.away.add("n3")
     await removed.remove()
     added = await nodes.faults.disk_full("n3")
+    assert (removed.unconfirmed_nodes, added.unconfirmed_nodes) == (set(), {"n3"})
     assert [*nodes.tables["n3"].entries] == [removed.id]
     nodes.away.clear()
     await until(lambda: [*nodes.tables["n3"].entries] == [added.id])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 
@@ -14,11 +14,14 @@ from tenfold.chaos.selftest.scenarios import steps
 from tenfold.chaos.selftest.scenarios.scenario import OnFailover, Scenario, Violated, expect
 from tenfold.chaos.selftest.scenarios.steps import ADD_FAILOVERS, ADD_PAUSES
 from tenfold.chaos.selftest.scenarios.trial import Trial
+from tenfold.client.blob.bodies import single_block
 from tenfold.client.blob.state import s3_error_name
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.formats.chunks import BLOCK_BYTES, INLINE_BYTES_MAX
 
 FILE_PAUSE_S = 0.3
+REFUSALS = ("PreconditionFailed", "NoSuchKey")
+"""S3's errors for a condition that does not hold."""
 
 blob_guarantee = partial(Guarantee, service="blob", advice=ADD_FAILOVERS)
 
@@ -44,8 +47,8 @@ LISTED = blob_guarantee(
 )
 CONDITIONAL = blob_guarantee(
     "conditional",
-    "With `if_absent` or `if_etag`, only one of two writers succeeds.",
-    "One writer commits before a failover and loses its reply. The other writes after it.",
+    "With `if_absent` or `if_etag`, only one of two writers succeeds. No ETag matches a deleted object.",
+    "One writer commits before a failover and loses its reply. The other writes after it, and again after a delete.",
     bug="blobs-ignore-conditions",
 )
 NOT_CHECKED = (
@@ -77,6 +80,20 @@ async def write_to_doomed_leader(trial: Trial) -> None:
     await write_file(last := trial.new_name())
     keys.append(last)
     steps.require_all(keys, [key for key in keys if (await blob.get(bucket, key) or b"").rstrip() == key.encode()])
+
+
+async def write_during_slow_syncs(trial: Trial) -> None:
+    """The upload of a file is timed alone. As part of a put, it would hide behind the commit that follows it."""
+    blob = trial.client.blob
+    bucket = await _new_bucket(trial)
+
+    async def upload(name: str) -> None:
+        data = name.encode().ljust(INLINE_BYTES_MAX + 1)
+        await trial.unrecorded_client.blob.bodies.store(blob.shard_of(bucket), single_block(data))
+
+    await steps.check_waits_for_syncs(
+        trial, {"put of": lambda key: blob.put(bucket, key, key), "upload of the file": upload}
+    )
 
 
 async def read_from_deposed_leader(trial: Trial) -> None:
@@ -141,6 +158,29 @@ async def write_conditionally(trial: Trial) -> None:
         else:
             raise Violated(f"two writes to {bucket} with the same {'if_absent' if if_absent else 'if_etag'} succeeded")
     expect(await blob.get(bucket, "key"), b"first", f"after two refused writes, the object in {bucket}")
+    await _use_etag_of_deleted_object(trial, bucket)
+    versioned = trial.new_name(blob.shard_of)
+    await blob.create(versioned, versions=True)  # Here, a delete leaves a marker.
+    await _use_etag_of_deleted_object(trial, versioned)
+
+
+async def _use_etag_of_deleted_object(trial: Trial, bucket: str) -> None:
+    blob = trial.client.blob
+    etag = (await blob.put(bucket, "gone", "deleted")).etag
+    await blob.delete(bucket, "gone", if_etag=etag)
+    writes: dict[str, Callable[..., Awaitable[object]]] = {
+        "put": partial(blob.put, bucket, "gone", "revived"),
+        "delete": partial(blob.delete, bucket, "gone"),
+    }
+    for name, write in writes.items():
+        try:
+            await write(if_etag=etag)
+        except TenfoldError as error:
+            if s3_error_name(error) not in REFUSALS:
+                raise
+        else:
+            raise Violated(f"a {name} with if_etag succeeded in {bucket}, although the object had been deleted")
+    expect(await blob.get(bucket, "gone"), None, f"after two refused writes, the deleted object in {bucket}")
 
 
 PROBES = (
@@ -154,4 +194,6 @@ PROBES = (
     Scenario(WHOLE, abandon_uploads, "abandoned uploads left no object, and a complete one had every byte"),
     Scenario(LISTED, list_after_changes, "listings showed each change at once", OnFailover(may_ask_deposed=True)),
     Scenario(CONDITIONAL, write_conditionally, "writes with an outdated condition were refused"),
+    Scenario(DURABLE, write_during_slow_syncs, steps.WAITED_FOR_SYNCS, steps.DURING_SLOW_SYNCS),
+    Scenario(DURABLE, write_to_doomed_leader, steps.KEPT_WITHOUT_LEADER, steps.BEFORE_POWER_CUT),
 )

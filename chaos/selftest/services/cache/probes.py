@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 
+from tenfold.chaos.nemesis.failover import Moment
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.scenarios import steps
 from tenfold.chaos.selftest.scenarios.scenario import NoOccasion, OnFailover, Scenario, expect
@@ -143,6 +144,11 @@ async def write_to_doomed_leader(trial: Trial) -> None:
         writers = [partial(_push, connection, key) for connection in connections]
         acknowledged = await steps.write_through_failover(trial, writers, steps.POLL_S)
     steps.require_all(acknowledged, set(await _read_list(trial, key)))
+
+
+async def write_during_slow_syncs(trial: Trial) -> None:
+    await require_durable_database(trial)
+    await steps.check_waits_for_syncs(trial, {"SET of": lambda key: run_redis(trial, f"SET {key} {key}")})
 
 
 async def read_from_deposed_leader(trial: Trial) -> None:
@@ -301,4 +307,13 @@ PROBES = (
     Scenario(EXPIRES, expire_keys, "keys expired, and none early", IN_DURABLE_SHARD, needs_true_clocks=True),
     Scenario(VOLATILE_EXPIRES, expire_cached_keys, "cached keys expired on time"),
     Scenario(INVALIDATED, change_cached_key, "the cache followed each write to the store"),
+    Scenario(
+        DURABLE, write_during_slow_syncs, steps.WAITED_FOR_SYNCS, IN_DURABLE_SHARD._replace(moment=Moment.SLOW_SYNCS)
+    ),
+    Scenario(
+        DURABLE,
+        write_to_doomed_leader,
+        steps.KEPT_WITHOUT_LEADER,
+        IN_DURABLE_SHARD._replace(moment=Moment.PENDING_SYNCS),
+    ),
 )

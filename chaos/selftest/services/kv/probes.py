@@ -9,13 +9,15 @@ import asyncio
 from contextlib import suppress
 from functools import partial
 
+from tenfold.chaos.nemesis.failover import Moment
 from tenfold.chaos.selftest.checkers import register
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.scenarios import steps
+from tenfold.chaos.selftest.scenarios.journey import run_beside
 from tenfold.chaos.selftest.scenarios.recorded_calls import MARKER
 from tenfold.chaos.selftest.scenarios.scenario import NoOccasion, OnFailover, Scenario, Violated, expect
 from tenfold.chaos.selftest.scenarios.steps import ADD_FAILOVERS, ADD_PAUSES, CLOCK_RATIO, TIMING_SLACK_S
-from tenfold.chaos.selftest.scenarios.trial import Trial
+from tenfold.chaos.selftest.scenarios.trial import CALL_DEADLINE_S, Trial
 from tenfold.chaos.selftest.services.kv.background import BACKGROUND_PROBES
 from tenfold.chaos.selftest.services.kv.open_transactions import OpenTransactions
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
@@ -23,6 +25,9 @@ from tenfold.client.kv import Consistency
 from tenfold.client.kv.results import Compare, Condition, Put
 from tenfold.client.kv.watch import Watch, WatchEvent
 from tenfold.cluster.errors import Compacted
+
+LEASE_TIMEOUTS = 0.7
+"""For this share of an election timeout, a leader that hears from no follower may still have its lease."""
 
 kv_guarantee = partial(Guarantee, service="kv", advice=ADD_FAILOVERS)
 
@@ -91,6 +96,44 @@ async def write_to_doomed_leader(trial: Trial) -> None:
     values = await kv.get_many(keys)
     steps.require_all(keys, {value.value.decode() for value in values if value is not None})
     expect(await kv.get(deleted), None, f"after a failover, the deleted key {deleted}")
+
+
+async def write_during_slow_syncs(trial: Trial) -> None:
+    await steps.check_waits_for_syncs(trial, {"put of": lambda key: trial.client.kv.put(key, key)})
+
+
+async def read_during_transfer(trial: Trial) -> None:
+    """A transfer elects a successor at once, so the old leader must give up a lease that has not run out."""
+    kv = trial.client.kv
+    key = trial.new_name()
+    has_lease = asyncio.Event()
+
+    async def read() -> bytes | None:
+        entry = await kv.get(key, consistency="lease")
+        return None if entry is None else entry.value
+
+    async def keep_lease() -> None:
+        """The old leader holds the last of these reads, which would hold up the requests of the same client."""
+        async with trial.stage.new_client(CALL_DEADLINE_S) as reader:
+            while True:
+                await reader.kv.get(key, consistency="lease")
+                has_lease.set()
+                await asyncio.sleep(steps.POLL_S)
+
+    async def ask_both_leaders() -> None:
+        await has_lease.wait()
+        await trial.fail_over()
+        await trial.ask_successor(lambda: kv.put(key, "new"))
+        is_within_lease = trial.now_s() - trial.fault_time < LEASE_TIMEOUTS * trial.election_timeout_s
+        if (value := await trial.ask_deposed_leader(read)) != b"new":
+            read_text = f"after {trial.victim} had transferred its leadership, a lease read of {key} there"
+            raise Violated(f"{read_text} returned {value!r}, although its successor had acknowledged b'new'")
+        await trial.require_unaware_leader()
+        if not is_within_lease:
+            raise NoOccasion("the old leader's lease had run out before it was asked")
+
+    await kv.put(key, "old")
+    await run_beside(ask_both_leaders(), keep_lease())
 
 
 async def read_from_deposed_leader(consistency: Consistency, trial: Trial) -> None:
@@ -257,5 +300,13 @@ PROBES = (
     Scenario(ATOMIC, write_pairs, "no pair of keys was half written"),
     Scenario(EXPIRES, expire_keys, "keys expired, and none early"),
     Scenario(WATCHED, watch_through_failover, "an open and a resumed watch saw each change once"),
+    Scenario(DURABLE, write_during_slow_syncs, steps.WAITED_FOR_SYNCS, steps.DURING_SLOW_SYNCS),
+    Scenario(DURABLE, write_to_doomed_leader, steps.KEPT_WITHOUT_LEADER, steps.BEFORE_POWER_CUT),
+    Scenario(
+        LEASE_READS,
+        read_during_transfer,
+        "a leader gave up its lease in a transfer",
+        OnFailover(moment=Moment.TRANSFER),
+    ),
     *BACKGROUND_PROBES,
 )

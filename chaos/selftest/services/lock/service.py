@@ -3,11 +3,12 @@
 from tenfold.chaos.selftest.sequences.guarantee import transparency
 from tenfold.chaos.selftest.service import Service
 from tenfold.chaos.selftest.services.lock.journeys import JOURNEYS
+from tenfold.chaos.selftest.services.lock.probes import PROBES
 
 SERVICE = Service(
     "lock",
     other_workloads=(),
-    scenarios=JOURNEYS,
+    scenarios=(*PROBES, *JOURNEYS),
     transparency=transparency("lock", "locks", bug="applies-twice"),
     overlaps={
         "failover": "exclusive expires never-early renewed fair delay released",

@@ -99,6 +99,10 @@ async def _count(trial: Trial, queue: str) -> int:
     return state.ready + state.in_flight + state.delayed
 
 
+async def write_during_slow_syncs(trial: Trial) -> None:
+    await steps.check_waits_for_syncs(trial, {"message": partial(trial.client.queue.send, trial.new_name())})
+
+
 async def send_to_doomed_leader(trial: Trial) -> None:
     queue = trial.new_name()
     accepted = await steps.write_through_failover(trial, [partial(trial.client.queue.send, queue)])
@@ -274,5 +278,7 @@ PROBES = (
     Scenario(RESULT_ONCE, acknowledge_with_results, "only the timely worker's result was written, once"),
     Scenario(PRIORITY, order_by_priority, "waiting messages kept their priorities"),
     Scenario(MOVED_ONCE, move_dead_letters, "a message moved to the dead-letter queue and back"),
+    Scenario(DURABLE, write_during_slow_syncs, steps.WAITED_FOR_SYNCS, steps.DURING_SLOW_SYNCS),
+    Scenario(DURABLE, send_to_doomed_leader, steps.KEPT_WITHOUT_LEADER, steps.BEFORE_POWER_CUT),
     *BACKGROUND_PROBES,
 )

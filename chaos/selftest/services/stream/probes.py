@@ -98,6 +98,10 @@ async def produce_to_doomed_leader(trial: Trial) -> None:
     steps.require_all(accepted, set(await _read_all(trial, topic)))
 
 
+async def write_during_slow_syncs(trial: Trial) -> None:
+    await steps.check_waits_for_syncs(trial, {"record": partial(trial.client.stream.produce, await _new_topic(trial))})
+
+
 async def retry_batch(trial: Trial) -> None:
     topic = await _new_topic(trial)
     await trial.lose_reply_in_failover(_produce(trial, topic, range(RECORDS, 2 * RECORDS)))
@@ -186,5 +190,7 @@ PROBES = (
     Scenario(OFFSETS, resume_group, "a new member continued at the committed offset"),
     Scenario(AT_LEAST_ONCE, leave_record_unfinished, "an unfinished record was delivered again"),
     Scenario(WINDOWS, continue_windows, "a second worker completed the windows with the exact count"),
+    Scenario(DURABLE, write_during_slow_syncs, steps.WAITED_FOR_SYNCS, steps.DURING_SLOW_SYNCS),
+    Scenario(DURABLE, produce_to_doomed_leader, steps.KEPT_WITHOUT_LEADER, steps.BEFORE_POWER_CUT),
     *BACKGROUND_PROBES,
 )

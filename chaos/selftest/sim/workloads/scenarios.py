@@ -23,7 +23,7 @@ from tenfold.chaos.selftest.checkers.result import verdict_for
 from tenfold.chaos.selftest.history import PROBE, Event, Recorder
 from tenfold.chaos.selftest.scenarios.findings import Findings, check_scenario
 from tenfold.chaos.selftest.scenarios.runner import ScenarioRunner
-from tenfold.chaos.selftest.scenarios.scenario import OnFailover, Scenario
+from tenfold.chaos.selftest.scenarios.scenario import OnFailover, Scenario, main_scenarios
 from tenfold.chaos.selftest.scenarios.stage import Stage
 from tenfold.chaos.selftest.service import load_service
 from tenfold.chaos.selftest.sim.cluster import REDIS_PORT, SimCluster
@@ -148,7 +148,8 @@ class SimulatedScenarios(SimulatedWorkload):
         return await self._simulated.open(self._driver)
 
     async def stage_failovers(self, nemesis: Nemesis) -> None:
-        await StagedFailovers(self.cluster, nemesis, self._driver.failovers, self._seed).run(self._programme.failovers)
+        staged = StagedFailovers(self.cluster, nemesis, self._driver.failovers, self._seed)
+        await staged.run(self._programme.failovers, self._driver.moments)
 
     def timeline_probes(self, nemesis: Nemesis) -> TimelineProbes | None:
         probes = self._driver.failovers
@@ -166,11 +167,11 @@ class SimulatedScenarios(SimulatedWorkload):
     def _findings(self, steps: Sequence[Event] = ()) -> list[Findings]:
         history = self._history_with(steps) if steps else self.history()
         runnable = [scenario for scenario in self._programme.scenarios if self._stage.can_run(scenario)]
-        for scenario in self._programme.scenarios:
+        scenarios = main_scenarios(self._programme.scenarios)
+        for scenario in scenarios:
             if reason := self._explain_absence(scenario, runnable):
                 history.probes.insert(0, Event(0, 0, PROBE, "info", scenario.name, note=reason))
-        by_guarantee = {scenario.name: scenario for scenario in self._programme.scenarios}
-        return [check_scenario(history, scenario) for scenario in by_guarantee.values()]
+        return [check_scenario(history, scenario) for scenario in scenarios]
 
     def _explain_absence(self, probe: Scenario, runnable: Sequence[Scenario]) -> str:
         """Return why a probe may have had no occasion. Its own advice is meant for `chaos run`."""
@@ -181,6 +182,8 @@ class SimulatedScenarios(SimulatedWorkload):
             return f"{NEEDS_PROCESSES} {reason}" if reason else "this seed has faults of clocks"
         if not isinstance(probe.trigger, OnFailover):
             return "raise --duration"
+        if probe.moment is not None:
+            return probe.guarantee.advice
         return f"needs a staged failover; add --faults {'pause' if probe.asks_deposed else 'kill'}"
 
     def assess_guarantees(self, steps: Sequence[Event] = ()) -> list[Assessment]:

@@ -13,7 +13,6 @@ import pytest
 
 from tenfold.chaos.run_command.presets import CLUSTER_PRESETS
 from tenfold.chaos.selftest.experiment.options import Options
-from tenfold.chaos.selftest.experiment.scenarios import suits_journeys
 from tenfold.chaos.selftest.sequences import dice
 from tenfold.chaos.selftest.sequences.table import Side
 from tenfold.chaos.selftest.service import load_tables, services_of
@@ -68,7 +67,7 @@ def spy_on(method, full_name, called):
 
 def test_the_bare_run_has_the_journeys_of_all_services():
     assert set(services_of(BARE_RUN["workload"].split(","))) == set(SERVICES)
-    assert suits_journeys(Options(nodes=BARE_RUN["nodes"]))
+    assert Options(nodes=BARE_RUN["nodes"]).keeps_data
 
 
 @pytest.mark.parametrize("service", SERVICES)

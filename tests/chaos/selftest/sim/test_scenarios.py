@@ -1,23 +1,29 @@
 """Scenarios on the simulated stage: their guarantees hold, a seed repeats, and a failure shrinks and replays."""
 
+from contextlib import nullcontext
+from unittest.mock import AsyncMock, patch
+
 import pytest
 from msgspec.structs import replace
 
 from tenfold.chaos.selftest.bugs.catalogue import CATALOGUE
 from tenfold.chaos.selftest.bugs.patch import inject_bug
+from tenfold.chaos.selftest.scenarios.trial import Trial
 from tenfold.chaos.selftest.service import CORE_SERVICES, scenarios_of, transparency_of
 from tenfold.chaos.selftest.sim import case as cases
 from tenfold.chaos.selftest.sim.faults.staged import failovers_for
+from tenfold.chaos.selftest.sim.faults.target import SimulatedTarget
 from tenfold.chaos.selftest.sim.oracles.monitor import Oracles
-from tenfold.chaos.selftest.sim.run import Further, Options, run_seed
+from tenfold.chaos.selftest.sim.run import Further, Options, Run, run_seed
 from tenfold.chaos.selftest.verdict import guarantees_of
+from tenfold.cluster.faults.handles import Handle
 from tests.chaos.selftest.sim.seeds import describe
 
 SMALL = "--duration", "5s", "--nodes", "3", "--shards", "1", "--clients", "2"
 
 
 def scenarios(service, **options):
-    staged = {"scenarios": Further.ONLY, "failovers": ("kill", "pause"), **options}
+    staged = {"scenarios": Further.ONLY, "failovers": ("kill", "pause", "slow-syncs", "transfer"), **options}
     return Options(1, 3.0, 3, 2, schedule=(), workload=service, **staged)
 
 
@@ -50,9 +56,74 @@ def test_a_probe_finds_a_bug_of_raft_from_outside_the_nodes(name, monkeypatch):
     assert (result.verdict, result.failed_guarantee) == ("violation", name), describe(result)
 
 
+def stage_moment(name, moment, bug=""):
+    """Return the result of a guarantee's probes in one moment, without the oracles inside the nodes."""
+    options = replace(scenarios(name.partition("-")[0], failovers=(moment,), guarantee=name), duration_s=0.1)
+    with patch.object(Oracles, "report_violation"), inject_bug(CATALOGUE[bug]) if bug else nullcontext():
+        run = Run(options)
+        result = run.execute()
+    return result, [event.type for event in run.workload.history().probes if (event.f, event.key) == (name, moment)]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("name", "moment", "bug", "reason"),
+    [
+        *((f"{name}-durable", "slow-syncs", "log-acknowledged-before-sync", "400 ms") for name in CORE_SERVICES),
+        ("blob-durable", "slow-syncs", "commits-do-not-wait", "the upload of the file"),
+        ("kv-lease-reads", "transfer", "raft-lease-survives-transfer", "had transferred its leadership"),
+    ],
+)
+def test_the_probe_of_a_moment_passes_at_once_and_finds_its_bug(name, moment, bug, reason):
+    result, trials = stage_moment(name, moment)
+    assert (result.verdict, trials) == ("ok", ["ok"]), describe(result)
+    result, trials = stage_moment(name, moment, bug)
+    assert (result.failed_guarantee, trials) == (name, ["fail"]) and reason in result.reasons[0], describe(result)
+
+
+@pytest.mark.long
+def test_an_early_acknowledgement_is_found_if_other_writes_keep_the_followers_busy(monkeypatch):
+    async def occupy_followers(trial):
+        await wait_for_fault(trial)
+        await trial.unrecorded_client.kv.put(trial.new_name(), "first")
+
+    wait_for_fault = Trial.wait_for_fault
+    monkeypatch.setattr(Trial, "wait_for_fault", occupy_followers)
+    _, trials = stage_moment("kv-durable", "slow-syncs", "log-acknowledged-before-sync")
+    assert trials == ["fail"]
+
+
+@pytest.mark.long
+def test_slow_syncs_alone_do_not_show_that_a_write_survives_a_failover():
+    result, _ = stage_moment("kv-durable", "slow-syncs")
+    assert result.guarantees[0].result == "not-exercised"
+    row = run_seed(scenarios("kv", guarantee="kv-durable")).guarantees[0]
+    assert row.result == "held" and row.evidence.endswith("; writes waited for a majority's slow syncs")
+
+
+@pytest.mark.long
+def test_no_write_is_timed_if_a_node_has_not_confirmed_that_it_is_slow(monkeypatch):
+    async def reach_no_node(target, rule):
+        handle = Handle(AsyncMock())
+        handle.unconfirmed_nodes = rule.nodes[:1]
+        return handle
+
+    monkeypatch.setattr(SimulatedTarget, "add_rule", reach_no_node)
+    result, trials = stage_moment("kv-durable", "slow-syncs")
+    assert (result.verdict, trials) == ("ok", ["info", "info"]), describe(result)
+
+
+@pytest.mark.long
+def test_a_probe_sends_conditions_against_a_deleted_object():
+    with inject_bug(CATALOGUE["blob-if-etag-on-deleted-object"]):
+        result = run_seed(scenarios("blob", failovers=("kill",), guarantee="blob-conditional"))
+    assert result.failed_guarantee == "blob-conditional" and "had been deleted" in result.reasons[0], describe(result)
+
+
 def test_only_the_faults_that_were_asked_for_are_staged():
     assert failovers_for(("pause-leader", "cut", "kill", "kill-leader")) == ("kill", "pause")
     assert failovers_for(("cut", "power")) == ()
+    assert failovers_for(("at-transfer", "slow-disk")) == ("slow-syncs", "transfer")
 
 
 def test_a_bug_names_a_guarantee_that_the_simulator_checks():
