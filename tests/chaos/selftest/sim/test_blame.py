@@ -28,6 +28,7 @@ def raising(error, modules):
         (TenfoldError(Code.UNAVAILABLE), [CLIENT, HARNESS], False),
         (KeyError(), [HARNESS, CLIENT], False),
         (KeyError(), [HARNESS, "my_workload"], False),
+        (TenfoldError(Code.UNAVAILABLE), [HARNESS, "my_workload", CLIENT], False),
         (KeyError(), [BUG], False),
         (AssertionError(), [HARNESS], False),
     ],
