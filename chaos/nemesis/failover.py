@@ -32,9 +32,9 @@ STEP_TIMEOUT_S = 10.0
 """Several elections fit into this time, also on a busy host."""
 ELECTION_TIMEOUTS_PER_STEP = 5
 """With a long election timeout, the wait for other leaders lasts this many instead."""
-SYNC_DELAY_TIMEOUTS = 0.4
-"""The delay of a slow sync, in election timeouts. A reply that waits for two must still keep its leader in office."""
-SYNC_DELAY_S_MAX = 0.4
+DELAY_TIMEOUTS = 0.4
+"""A moment's delay of syncs or messages, in election timeouts. Twice that must cost no leader its office or lease."""
+DELAY_S_MAX = 0.4
 """Without the delay, a write takes much less, also on a busy host."""
 
 
@@ -46,7 +46,7 @@ class Moment(StrEnum):
     PENDING_SYNCS = "pending-syncs"
     """All nodes lose power while syncs are slow, and the others elect a leader before the old one returns."""
     TRANSFER = "transfer"
-    """The leader hands over to a successor, and does not learn that the successor has won."""
+    """The leader hands over to a successor, and learns only late that the successor has won."""
 
 
 class Leaders(Protocol):
@@ -105,8 +105,8 @@ class Failover:
         """The shards that the victim still claimed to lead after it had resumed."""
 
     @property
-    def tolerable_sync_delay_s(self) -> float:
-        return round(min(SYNC_DELAY_S_MAX, SYNC_DELAY_TIMEOUTS * self.election_timeout_s), 3)
+    def tolerable_delay_s(self) -> float:
+        return round(min(DELAY_S_MAX, DELAY_TIMEOUTS * self.election_timeout_s), 3)
 
     def note_injection(self) -> None:
         self.injected_at = self.clock()

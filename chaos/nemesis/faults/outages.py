@@ -149,7 +149,7 @@ class PowerCuts(MassKills):
 
     async def _cut_during_syncs(self, nodes: Sequence[str], failover: Failover) -> str:
         followers = tuple(node for node in nodes if node != failover.node)
-        delay_s = failover.tolerable_sync_delay_s
+        delay_s = failover.tolerable_delay_s
         async with self._cluster.faults.add(Rule(Kind.SLOW_DISK, followers, amount_s=delay_s)):
             await asyncio.sleep(PENDING_SYNCS * delay_s)
             await self._aim_at([failover.node])  # Its next write follows an acknowledgement.

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from tenfold.chaos.nemesis.entry import Entry
 from tenfold.chaos.nemesis.failover import Failover, FailoverObserver, Leaders, prepare_moment
 from tenfold.chaos.nemesis.faults.disk import SlowDisk
-from tenfold.chaos.nemesis.faults.network import Partition
+from tenfold.chaos.nemesis.faults.network import Latency
 from tenfold.chaos.nemesis.faults.process import ROLL
 from tenfold.chaos.nemesis.runner import Nemesis
 from tenfold.chaos.nemesis.schedules.rounds import STEP_TIMEOUT_S
@@ -30,7 +30,7 @@ class SlowMajority(SlowDisk):
 
     def __init__(self, target: Target, failover: Failover) -> None:
         others = [node for node in target.nodes if node != failover.node]
-        super().__init__(target, others, Entry(self.name, amount_s=failover.tolerable_sync_delay_s))
+        super().__init__(target, others, Entry(self.name, amount_s=failover.tolerable_delay_s))
         self._failover = failover
 
     async def inject(self) -> None:
@@ -59,12 +59,12 @@ class MomentStager:
         await self._stage(probes, self._slow_syncs_down)
 
     async def transfer(self, probes: FailoverObserver) -> None:
-        """Restart a leader cleanly while it receives no messages from other nodes.
+        """Restart a leader cleanly while the messages to it are delayed.
 
-        It tells its successor to campaign, and goes on answering clients as the leader. A write between the partition
-        and the stop prevents that, because no follower is then known to have the whole log.
+        It tells its successor to campaign, and for the length of the delay goes on answering clients as the leader.
+        A partition would last longer, but a single unconfirmed write would then prevent the transfer.
         """
-        await self._stage(probes, self._restart_deaf_leader)
+        await self._stage(probes, self._restart_distant_leader)
 
     async def _stage(self, probes: FailoverObserver, inject: Callable[[Failover], Awaitable[None]]) -> None:
         for attempt in range(ATTEMPTS):
@@ -81,18 +81,19 @@ class MomentStager:
         await self._nemesis.undo(fault)
         await self._nemesis.recover(fault)
 
-    async def _restart_deaf_leader(self, failover: Failover) -> None:
+    async def _restart_distant_leader(self, failover: Failover) -> None:
         nemesis, node = self._nemesis, failover.node
-        partition = Partition(nemesis.target, [node], Entry(Partition.name, direction=Direction.IN))
+        entry = Entry(Latency.name, direction=Direction.IN, amount_s=failover.tolerable_delay_s)
+        latency = Latency(nemesis.target, [node], entry)
 
-        async def reconnect_after_reads() -> None:
+        async def speed_up_after_reads() -> None:
             await failover.wait_for_successors(self._cluster)
             await failover.asked.wait()
-            await nemesis.undo(partition)
+            await nemesis.undo(latency)
 
-        await nemesis.inject(partition)
+        await nemesis.inject(latency)
         failover.note_injection()
-        reconnection = nemesis.start_task(reconnect_after_reads(), "end of the partition")
+        speeding_up = nemesis.start_task(speed_up_after_reads(), "end of the latency")
         await nemesis.steps.run(ROLL.name, node, self._restart(node), within_s=STEP_TIMEOUT_S)
-        await reconnection
-        await nemesis.recover(partition)
+        await speeding_up
+        await nemesis.recover(latency)

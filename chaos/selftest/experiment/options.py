@@ -141,7 +141,7 @@ class Options(msgspec.Struct, frozen=True):
         tours_services = self.has_tour and self.has_many_workloads and self.aims_faults and "kill" in faults
         is_wanted = {
             Moment.SLOW_SYNCS: tours_services or "slow-disk" in faults,
-            Moment.TRANSFER: tours_services and "partition" in faults,
+            Moment.TRANSFER: tours_services and not self.is_quick,
             Moment.PENDING_SYNCS: "power" in faults,
         }
         return [moment for moment in Moment if is_wanted[moment]]

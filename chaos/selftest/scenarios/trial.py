@@ -112,10 +112,6 @@ class Trial:
         return self._failover.asked.has_passed
 
     @property
-    def election_timeout_s(self) -> float:
-        return self._failover.election_timeout_s
-
-    @property
     def sync_delay_s(self) -> float:
         """The least time that a majority's syncs take now. It is 0 before they are slow, and for good afterwards."""
         return self._failover.sync_delay_s

@@ -26,9 +26,6 @@ from tenfold.client.kv.results import Compare, Condition, Put
 from tenfold.client.kv.watch import Watch, WatchEvent
 from tenfold.cluster.errors import Compacted
 
-LEASE_TIMEOUTS = 0.7
-"""For this share of an election timeout, a leader that hears from no follower may still have its lease."""
-
 kv_guarantee = partial(Guarantee, service="kv", advice=ADD_FAILOVERS)
 
 DURABLE = register.DURABLE._replace(
@@ -124,13 +121,10 @@ async def read_during_transfer(trial: Trial) -> None:
         await has_lease.wait()
         await trial.fail_over()
         await trial.ask_successor(lambda: kv.put(key, "new"))
-        is_within_lease = trial.now_s() - trial.fault_time < LEASE_TIMEOUTS * trial.election_timeout_s
         if (value := await trial.ask_deposed_leader(read)) != b"new":
             read_text = f"after {trial.victim} had transferred its leadership, a lease read of {key} there"
             raise Violated(f"{read_text} returned {value!r}, although its successor had acknowledged b'new'")
         await trial.require_unaware_leader()
-        if not is_within_lease:
-            raise NoOccasion("the old leader's lease had run out before it was asked")
 
     await kv.put(key, "old")
     await run_beside(ask_both_leaders(), keep_lease())
