@@ -4,7 +4,8 @@ An engine registers nothing, whether it is here or in `extensions/NAME/engine`. 
 (see `cluster/extensions.py`). Each is optional. The module in parentheses describes it, and the default follows.
 
 store.py            its tables and operations in the SQLite database that each shard has (`database/base.py`)
-machine.py          a state machine of its own, which a module of `node/services` creates
+machine.py          a state machine of its own
+shard_service.py    an extension's class `Service`, which creates that machine (`node/services/registry.py`)
 service.json        what is known of it without an import, such as its operations (`cluster/service_specs.py`)
 operation_names.py  its requests' names in faults, metrics and the trace (`node/services/operation_names.py`)
                     Default: NAME.write and NAME.read, on the request's keys.
