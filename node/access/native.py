@@ -4,7 +4,7 @@ It applies to clients that log in with a named credential, which is a user name 
 module checks their calls, and filters the replies to their calls and watches.
 
 A call is a batch of sub-requests. Each holds a command or a query for one service in one shard, and its field
-`capability` is the name of that service. The service "txn" is the shard's SQLite database, in which *stores* keep the
+`capability` is the name of that service. The name "txn" stands for the shard database, in which *stores* keep the
 queues, blobs and other data.
 
 Each sub-request is checked by what its body does, so it makes no difference which client has built it. The guard parses

@@ -48,7 +48,7 @@ class ItemOp(_message.Message):
         PUT_ALL: ItemOp._Kind.ValueType  # 8
         """put `documents` under `sorts` and the operation's `keys`"""
         MUTATE: ItemOp._Kind.ValueType  # 9
-        """write to a partition of a wide-column table; `document` is a Mutation of items/cells.py"""
+        """write to a partition of a wide-column table; `document` is a Mutation of the engine's cells.py"""
 
     class Kind(_Kind, metaclass=_KindEnumTypeWrapper): ...
     PUT: ItemOp.Kind.ValueType  # 0
@@ -68,7 +68,7 @@ class ItemOp(_message.Message):
     PUT_ALL: ItemOp.Kind.ValueType  # 8
     """put `documents` under `sorts` and the operation's `keys`"""
     MUTATE: ItemOp.Kind.ValueType  # 9
-    """write to a partition of a wide-column table; `document` is a Mutation of items/cells.py"""
+    """write to a partition of a wide-column table; `document` is a Mutation of the engine's cells.py"""
 
     KIND_FIELD_NUMBER: _builtins.int
     TABLE_FIELD_NUMBER: _builtins.int
@@ -324,7 +324,7 @@ class ItemQuery(_message.Message):
         COUNTED: ItemQuery._Kind.ValueType  # 3
         """`scanned` and `bytes` of `table`, for up to 10,000 items"""
         SLICE: ItemQuery._Kind.ValueType  # 4
-        """rows of a wide-column table; `given` is a Slice of items/cells.py, and the answer is a Page"""
+        """rows of a wide-column table; `given` is a Slice of the engine's cells.py, and the answer is a Page"""
 
     class Kind(_Kind, metaclass=_KindEnumTypeWrapper): ...
     ITEMS: ItemQuery.Kind.ValueType  # 0
@@ -335,7 +335,7 @@ class ItemQuery(_message.Message):
     COUNTED: ItemQuery.Kind.ValueType  # 3
     """`scanned` and `bytes` of `table`, for up to 10,000 items"""
     SLICE: ItemQuery.Kind.ValueType  # 4
-    """rows of a wide-column table; `given` is a Slice of items/cells.py, and the answer is a Page"""
+    """rows of a wide-column table; `given` is a Slice of the engine's cells.py, and the answer is a Page"""
 
     TABLE_FIELD_NUMBER: _builtins.int
     LOW_FIELD_NUMBER: _builtins.int

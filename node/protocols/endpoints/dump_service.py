@@ -149,10 +149,10 @@ class DumpService:
         await load_module("tenfold.node.engines.dump_source")
         from tenfold.node.engines import dump_source
 
-        layer, _, name = BROWSED_SERVICES[service].partition(".")
-        if layer == "protocols":
+        kind, _, name = BROWSED_SERVICES[service].partition(".")
+        if kind == "protocols":
             await self._endpoints.start_and_wait(name)
-        part = Part.PROTOCOL if layer == "protocols" else Part.ENGINE
+        part = Part.PROTOCOL if kind == "protocols" else Part.ENGINE
         module = await load_module(f"{extensions.package(part, name)}.dump")
         count = 0
         async with aclosing(module.dump(dump_source.DumpSource(self._endpoints, replicas))) as records:
