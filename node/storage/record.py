@@ -5,8 +5,9 @@ A frame holds one round or one "checkpoint", the term, vote and log position of 
 rebuilt from its peers.
 
 A frame header holds the kind, the round number, the frame's own file offset, the sequence number of its first record,
-the record count, the body length and a CRC. The CRC is salted with the segment and the offset is checked, so log bytes
-that a user stored as a value are never mistaken for a frame.
+the record count, the body length and a CRC. The offset is checked, so log bytes that a user stored as a value are
+mistaken for a frame only if they lie at the very offset that they name. If the round with that value is then torn, the
+replicas are quarantined.
 
 A record header holds a per-node sequence number, the shard, kind, replica id, index and term, and the payload's length
 and CRC. It has its own CRC, so a damaged payload can still be attributed to its shard and skipped. All integers are

@@ -63,7 +63,7 @@ class SegmentHeader:
 
     @property
     def salt(self) -> int:
-        """The seed of the frame CRCs in this segment."""
+        """The seed of the frame CRCs. It is the same in all segments, because the header ends with its own CRC."""
         return crc32(self.encode())
 
 
