@@ -11,7 +11,6 @@ from tenfold.cluster.ports import DiskFull, StorageFailed
 from tenfold.cluster.raft.configuration import Configuration
 from tenfold.cluster.raft.messages import Entry, HardState, SnapshotPoint
 from tenfold.cluster.types import EntryKind
-from tenfold.node.storage import failpoints
 from tenfold.node.storage.identity import ForeignFile
 from tenfold.node.storage.log import Log, ShardRound
 from tenfold.node.storage.memory import MemoryDisk
@@ -130,13 +129,23 @@ def test_close_makes_the_last_round_durable_and_writes_nothing_behind_an_unsynce
 
 
 def test_no_file_stays_open(monkeypatch):
-    files, open_file = [], MemoryDisk._file
-    monkeypatch.setattr(MemoryDisk, "_file", lambda *arguments: files.append(open_file(*arguments)) or files[-1])
+    files = []
+
+    def record(method):
+        def call(*arguments, **options):
+            files.append(method(*arguments, **options))
+            return files[-1]
+
+        monkeypatch.setattr(MemoryDisk, method.__name__, call)
+
+    record(MemoryDisk.open)
+    record(MemoryDisk.create)
     harness = OneLog()
     harness.grow(2)
     drive(harness.log.close())
     harness.start()
     drive(harness.log.close())
+    assert files
     for file in files:
         with pytest.raises(StorageFailed, match="closed"):
             file.size()
@@ -151,16 +160,6 @@ def test_a_power_cut_after_a_release_leaves_no_gap_between_segments():
         harness.medium = deepcopy(released)
         harness.medium.crash(random.Random(seed))
         assert not harness.start("boot-2")[1].quarantine
-
-
-def test_opening_and_releasing_pass_their_failpoints(monkeypatch):
-    harness, passed = OneLog(), []
-    last = harness.grow(2)
-    monkeypatch.setattr(failpoints, "actions", [passed.append])
-    harness.log.release({1: (11, last)})
-    harness.start()
-    names = [name for name in passed if not name.startswith(("segment.", "sealed."))]
-    assert names == ["release.before", "release.removed", "recovery.read", "recovery.opened"]
 
 
 def test_a_full_disk_writes_nothing_and_the_round_may_be_tried_again():

@@ -84,7 +84,7 @@ def test_a_page_without_values_ends_after_reading_too_much(shard, options):
 
 
 def test_only_a_limited_number_of_headers_is_cached(shard, monkeypatch):
-    monkeypatch.setattr(machine, "_CACHED_HEADERS_MAX", 2)
+    monkeypatch.setattr(machine, "CACHED_HEADERS_MAX", 2)
     shard.restart()
     compares = [KvCompare(key=key, version=shard.index) for key in KEYS[:5]]
     for _ in range(2):

@@ -32,7 +32,7 @@ def count_reads_by_piece(monkeypatch):
 @pytest.mark.parametrize("removal", COMMANDS)
 async def test_no_replica_reads_two_large_values_in_one_piece(removal, monkeypatch):
     monkeypatch.setattr(machine, "_READ_AHEAD_KEYS_MIN", len(KEYS))
-    monkeypatch.setattr(machine, "_CACHED_HEADERS_MAX", len(KEYS))
+    monkeypatch.setattr(machine, "CACHED_HEADERS_MAX", len(KEYS))
     async with ClusterWorld(nodes=3) as world:
         for key in KEYS:  # These fill the cache.
             await world.put(b"other" + key, LARGE)
