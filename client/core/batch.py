@@ -266,7 +266,7 @@ class Batcher:
             free_sequences = queue.session.low_water + window - queue.session.issued
             groups += self._group_requests(queue.shard, queue.commands, queue.session, free_sequences, budget)
         elif queue.commands and budget.reserve(request_bytes=0):  # The commands wait until a session has been opened.
-            kind = RequestKind(queue.commands[0].kind.service, node_pb2.OPEN_SESSION)
+            kind = RequestKind(queue.commands[0].kind.capability, node_pb2.OPEN_SESSION)
             groups.append(RequestGroup(queue.shard, kind, None, max(request.deadline for request in queue.commands)))
         if queue.queries:
             groups += self._group_requests(queue.shard, queue.queries, None, len(queue.queries), budget)

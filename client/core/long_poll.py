@@ -91,7 +91,7 @@ async def query_once(
     request.requests.add(
         shard=shard,
         shard_version=router.placement.versions[shard],
-        capability=kind.service,
+        capability=kind.capability,
         mode=kind.mode,
         consistency=kind.consistency,
         body=body,

@@ -33,7 +33,7 @@ class RequestKind:
     Requests that refer to the same RequestKind object are batched into one sub-request, up to `count_max` operations.
     This base class does not batch: the payload is the encoded body, and the outcome is the whole reply.
 
-    `service` is the name of the service on the node, such as "kv". `mode` says whether the requests are commands,
+    `capability` is the name of the service on the node, such as "kv". `mode` says whether the requests are commands,
     which write, or queries. `consistency` says whether a query must be linearizable or may be stale.
     """
 
@@ -47,12 +47,12 @@ class RequestKind:
 
     def __init__(
         self,
-        service: str,
+        capability: str,
         mode: node_pb2.Mode.ValueType = node_pb2.COMMAND,
         consistency: node_pb2.Consistency.ValueType = node_pb2.LINEARIZABLE,
         count_max: int = 0,
     ) -> None:
-        self.service = service
+        self.capability = capability
         self.mode = mode
         self.consistency = consistency
         self.count_max = count_max

@@ -119,7 +119,7 @@ class RequestGroup:
         sub_request = call.requests.add(
             shard=self.shard,
             shard_version=shard_version,
-            capability=kind.service,
+            capability=kind.capability,
             mode=kind.mode,
             consistency=kind.consistency,
             body=self.body,
