@@ -163,8 +163,13 @@ def process_all(items, process):
 
 
 def in_thread(function, *arguments):
-    with ThreadPool(1) as pool:
+    """Call a function in a thread that has ended when this returns."""
+    pool = ThreadPool(1)
+    try:
         return pool.apply(function, arguments)
+    finally:
+        pool.close()
+        pool.join()
 
 
 def moved(create_items, move):
