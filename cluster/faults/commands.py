@@ -30,7 +30,7 @@ _ONLY_SIMULATED = """
     stall-state failed-sync unreadable clock-jump clock-rate move at-election at-vote at-commit at-flush at-sync
     at-roll at-snapshot hunt seesaw strand old-leader slow-answers rival old-word client-away laggard lost-answers
     move-all flip stale-block flip-sealed corrupt older-folder join drain bury at-change succession
-    late-request:client clock:client
+    at-transfer at-install at-step late-request:client clock:client
 """
 FAULTS_BY_COMMAND: Mapping[str, tuple[str, ...]] = MappingProxyType(
     {
