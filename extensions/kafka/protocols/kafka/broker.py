@@ -35,6 +35,8 @@ from tenfold.proto.gen.stream_pb2 import StreamSettings
 
 NO_BROKER = BrokerId(-1)
 LEADER_LOOKUP_TIMEOUT_S = 1.0
+BROKER_SESSION_S = 9.0
+"""Kafka's default `broker.session.timeout.ms`, for which Metadata still lists a broker that has gone silent."""
 
 
 class TopicPartition(NamedTuple):
@@ -240,8 +242,21 @@ class Broker:
         `host` is the IP address at which the client has reached this node. If the whole cluster runs on one host, it is
         reported for all nodes. In a cluster on several hosts, each node's advertised host is reported instead.
         """
-        names = sorted((self.node_name, *self._endpoints.serving_peers()))
-        ports = {name: self._endpoints.port("kafka", name) for name in names}
+        return self._addresses(self._endpoints.serving_peers(), host)
+
+    def listed_brokers(self, host: str) -> list[BrokerAddress]:
+        """Return the live brokers, and those that have been silent for less than `BROKER_SESSION_S`.
+
+        librdkafka waits forever for a cached coordinator that Metadata no longer lists (confluentinc/librdkafka#5511).
+        While the broker is listed, the failed connection makes it look for the new coordinator.
+        """
+        peers = self.node.peers
+        in_session = [peer for peer in peers.members() if peers.liveness.silent_s(peer) < BROKER_SESSION_S]
+        return self._addresses([*self._endpoints.serving_peers(), *in_session], host)
+
+    def _addresses(self, peers: Iterable[str], host: str) -> list[BrokerAddress]:
+        """Return the addresses of this node and of those of `peers` that have a Kafka port."""
+        ports = {name: self._endpoints.port("kafka", name) for name in sorted({self.node_name, *peers})}
         is_local = self._endpoints.security.is_local_cluster
         return [
             BrokerAddress(broker_id(name), host if is_local else self._endpoints.host_of(name), i32(port))

@@ -50,6 +50,21 @@ async def test_every_broker_learns_the_leaders_and_never_names_a_dead_one(nodes)
                 await world.advance_time(0.001)
 
 
+async def test_metadata_lists_a_dead_broker_until_its_session_ends_but_not_as_a_leader():
+    request = replace(sample_request(load_request_schema(ApiKey.METADATA, 9)), topics=None)
+    async with ClusterWorld(shards=3) as world, world.client() as client:
+        await client.stream.create("clicks", partitions=12)
+        node = world.nodes["n2"]
+        endpoints = Mock(node=node, serving_peers=node.peers.up, port=lambda *_: 9092, **{"release.is_replaced": False})
+        handler = MetadataHandler(Broker(endpoints, client.stream))
+        await world.crash("n1")
+        for wait_s, listed in (8, [1, 2, 3]), (1.5, [2, 3]):
+            await world.advance_time(wait_s)
+            response = await handler.metadata(request, Caller("", ""))
+            assert [broker.node_id for broker in response.brokers] == listed
+            assert {partition.leader_id for partition in response.topics[0].partitions} <= {2, 3}
+
+
 async def test_a_broker_that_cannot_write_names_the_new_leaders_without_their_predecessors_epochs():
     async with ClusterWorld(shards=5) as world, world.client() as client:
         await world.until(lambda: all(map(world.leader, range(6))), "every shard has a leader")
