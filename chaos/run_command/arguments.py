@@ -25,14 +25,12 @@ from tenfold.chaos.run_command.options import (
     PlantedBug,
     Quick,
     Rate,
-    Replicas,
     Require,
     Rounds,
     RunningCluster,
     Seed,
     ShippedLimits,
     StrictTiming,
-    Sync,
     Verbose,
     Workloads,
     check_cluster,
@@ -51,7 +49,19 @@ from tenfold.chaos.selftest.workloads.registry import (
     is_workload_file,
     workloads_with,
 )
-from tenfold.client.cli.cluster.options import ElectionTimeout, Leaders, ZoneRtt, Zones, parse_zones
+from tenfold.client.cli.cluster.options import (
+    USUAL_REPLICAS,
+    USUAL_REPLICAS_HELP,
+    ElectionTimeout,
+    Leaders,
+    Sync,
+    ZoneRtt,
+    Zones,
+    nodes_option,
+    parse_zones,
+    replicas_option,
+    shards_option,
+)
 from tenfold.client.cli.command import was_passed
 from tenfold.cluster.faults.commands import RUN
 from tenfold.cluster.topology import parse_topology
@@ -60,7 +70,6 @@ if TYPE_CHECKING:
     from tenfold.chaos.selftest.experiment import Options
 
 DEFAULT_FAULTS = "kill"
-DEFAULT_REPLICAS = 3
 FILE_STEPS_PER_S = 200
 
 
@@ -75,13 +84,13 @@ class RunArguments:
     file: File = None
     workload: Workloads = DEFAULT_WORKLOAD
     faults: Faults = DEFAULT_FAULTS
-    nodes: Annotated[int, typer.Option(help="Start this many nodes.")] = 5
+    nodes: Annotated[int, nodes_option()] = 5
     duration: Duration = "60s"
     rounds: Rounds = 0
     seed: Seed = None
     out: Out = None
-    replicas: Replicas = None
-    shards: Annotated[int, typer.Option(help="Split the data into this many shards.")] = 12
+    replicas: Annotated[int | None, replicas_option(USUAL_REPLICAS_HELP)] = None
+    shards: Annotated[int, shards_option()] = 12
     fencing: Fencing = True
     lock_ttl: LockTtl = None
     strict_timing: StrictTiming = False
@@ -147,7 +156,7 @@ def to_options(arguments: RunArguments, context: typer.Context) -> Options:
     from tenfold.chaos.selftest import experiment
     from tenfold.chaos.selftest.workloads.requirements import require_file_for_client_faults, require_timing_checks
 
-    replicas = min(DEFAULT_REPLICAS, arguments.nodes) if arguments.replicas is None else arguments.replicas
+    replicas = min(USUAL_REPLICAS, arguments.nodes) if arguments.replicas is None else arguments.replicas
     zones = parse_zones(arguments.zones)
     may_omit_faults = arguments.file or is_workload_file(arguments.workload)
     faults = () if may_omit_faults and arguments.faults in ("", "none") else parse_faults(arguments.faults)

@@ -81,10 +81,6 @@ Rounds = Annotated[
         min=0,
     ),
 ]
-Replicas = Annotated[
-    int | None,
-    typer.Option(help="Keep this many replicas of each shard. Default: 3, or the number of nodes if there are fewer."),
-]
 Fencing = Annotated[
     bool,
     typer.Option(
@@ -113,13 +109,6 @@ PlantedBug = Annotated[
         metavar="NAME",
         help="Plant this bug in the temporary cluster, to see a check fail. `tenfold docs reference/guarantees` "
         "names one for each guarantee. Default: none.",
-    ),
-]
-Sync = Annotated[
-    bool,
-    typer.Option(
-        help="Sync the log before acknowledging a write. Turn this off in a temporary cluster to see what "
-        "--faults power then loses."
     ),
 ]
 ShippedLimits = Annotated[

@@ -158,7 +158,7 @@ CLUSTER_PRESETS = (
         "kill",
         """Kill nodes under load and check that no acknowledged write is lost.""",
         defaults=(),
-        hidden_options="workload faults rounds fencing",
+        hidden_options="workload rounds fencing",
     ),
     Preset(
         "members",

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import math
+from dataclasses import replace
 from functools import partial
 from typing import Annotated
 
 import typer
 
+from tenfold.bench.harness.cluster import SHARDS
 from tenfold.bench.harness.host import check_host
 from tenfold.bench.harness.options import MILLISECONDS, parse_integers
 from tenfold.bench.harness.points import Rows, every_field
@@ -17,11 +19,32 @@ from tenfold.bench.studies.failover.measurement import Plan, measure
 from tenfold.bench.studies.failover.page import write_page
 from tenfold.bench.studies.failover.results import DEFAULT_TIMEOUT_MS, Results
 from tenfold.bench.studies.failover.scenarios import SCENARIOS, parse_scenarios
+from tenfold.bench.studies.failover.systems import DEFAULT_SETUP, NODES, Setup
 from tenfold.chaos.base.statistics import quantiles
+from tenfold.client.cli.cluster.options import (
+    COMPARES_HELP,
+    USUAL_REPLICAS,
+    USUAL_REPLICAS_HELP,
+    Leaders,
+    Sync,
+    ZoneRtt,
+    Zones,
+    election_timeout_option,
+    nodes_option,
+    parse_zones,
+    replicas_option,
+    shards_option,
+)
 from tenfold.client.cli.command import command
 from tenfold.client.cli.output import Output, render_table
 from tenfold.cluster.errors import invalid
-from tenfold.cluster.topology import ELECTION_TIMEOUT_MS_MAX, ELECTION_TIMEOUT_MS_MIN, parse_election_timeout
+from tenfold.cluster.local.cluster_file import check_settings
+from tenfold.cluster.topology import (
+    ELECTION_TIMEOUT_MS_MAX,
+    ELECTION_TIMEOUT_MS_MIN,
+    parse_election_timeout,
+    parse_topology,
+)
 
 app = typer.Typer()
 
@@ -69,10 +92,8 @@ async def failover(
     ] = None,
     election_timeout: Annotated[
         str | None,
-        typer.Option(
-            metavar="DURATIONS",
-            help="Compare these comma-separated election timeouts, such as 200ms,500ms,1s,2s, and count the needless "
-            "elections of each under jitter. Default: 1s, without jitter.",
+        election_timeout_option(
+            COMPARES_HELP, "With this option, the needless elections under jitter are counted too."
         ),
     ] = None,
     jitter: Annotated[
@@ -82,12 +103,29 @@ async def failover(
             help=f"With --election-timeout, delay each message between nodes by up to this. Default: {JITTER_MS}ms.",
         ),
     ] = None,
+    nodes: Annotated[int | None, nodes_option(f"Default: {NODES}, or one for each replica or zone.")] = None,
+    replicas: Annotated[int | None, replicas_option(USUAL_REPLICAS_HELP)] = None,
+    shards: Annotated[int, shards_option()] = SHARDS,
+    zones: Zones = None,
+    zone_rtt: ZoneRtt = None,
+    leaders: Leaders = None,
+    sync: Sync = True,
+    etcd: Annotated[
+        bool | None,
+        typer.Option(help="Measure etcd too, if it is installed. Default: yes, unless you change the cluster."),
+    ] = None,
+    targets: Annotated[
+        bool | None,
+        typer.Option(help="Fail if Tenfold misses its own targets. Default: yes, unless you change the cluster."),
+    ] = None,
 ) -> None:
     """Measure how long clients wait when a leader fails, and compare with etcd.
 
     Each kill takes about 15 seconds, and any other fault up to 40. The result includes a page with charts.
     """
     plan = make_plan(faults, kills, seconds, election_timeout, jitter)
+    setup = make_setup(nodes, replicas, shards, zones, zone_rtt, leaders, sync=sync)
+    plan = with_setup(plan, setup, etcd=etcd, targets=targets)
     other_programs = check_host()
     build_report(await measure(plan)).publish(output, out, other_programs)
 
@@ -114,8 +152,39 @@ def make_plan(
     return Plan(scenarios, rounds or ROUNDS, timeouts_ms, seconds, jitters_ms[0])
 
 
+def make_setup(
+    nodes: int | None,
+    replicas: int | None,
+    shards: int,
+    zones: str | None,
+    zone_rtt: str | None,
+    leaders: str | None,
+    *,
+    sync: bool,
+) -> Setup:
+    """Fill in the defaults of the cluster's options."""
+    zone_names = tuple(parse_zones(zones))
+    nodes = max(NODES, replicas or 0, len(zone_names)) if nodes is None else nodes
+    replicas = min(USUAL_REPLICAS, nodes) if replicas is None else replicas
+    return Setup(nodes, replicas, shards, zone_names, zone_rtt, leaders, sync)
+
+
+def with_setup(plan: Plan, setup: Setup, *, etcd: bool | None, targets: bool | None) -> Plan:
+    """Return the plan for this cluster. Raises InvalidArgument if the cluster is invalid, or cannot fail over."""
+    for timeout_ms in plan.election_timeouts_ms:
+        topology = parse_topology(setup.zones, setup.zone_rtt, setup.leaders, f"{timeout_ms}ms")
+        check_settings(setup.nodes, setup.replicas, setup.shards, setup.zones, topology)
+    if setup.replicas < USUAL_REPLICAS:
+        raise invalid("replicas", f"{setup.replicas}, must be at least {USUAL_REPLICAS} for a shard to fail over")
+    is_default = setup == DEFAULT_SETUP
+    if etcd and not is_default:
+        raise invalid("etcd", f"is comparable only with the default cluster, of {DEFAULT_SETUP.describe()}")
+    with_etcd = is_default if etcd is None else etcd
+    return replace(plan, setup=setup, with_etcd=with_etcd, with_targets=is_default if targets is None else targets)
+
+
 def build_report(results: Results) -> Report:
-    text: list[Block] = [results.fault_table(), LEGEND]
+    text: list[Block] = [f"Tenfold has {results.setup.describe()}.", results.fault_table(), LEGEND]
     if results.jitter:
         text.append(results.jitter_table())
     if gaps_ms := results.kill_gaps_ms():

@@ -15,7 +15,7 @@ from tenfold.bench.harness.peers import etcd
 from tenfold.bench.studies.failover import waits
 from tenfold.bench.studies.failover.results import FaultResult, JitterResult, Results, Round
 from tenfold.bench.studies.failover.scenarios import SCENARIOS, Scenario
-from tenfold.bench.studies.failover.systems import ETCD, TENFOLD, System, run_etcd, run_tenfold
+from tenfold.bench.studies.failover.systems import DEFAULT_SETUP, ETCD, TENFOLD, Setup, System, run_etcd, run_tenfold
 from tenfold.bench.studies.failover.waits import Writers
 from tenfold.chaos.base.convergence import RecoveryError
 from tenfold.chaos.base.report.markup import format_duration
@@ -46,29 +46,36 @@ class Plan:
     """How long each fault and the jitter last. None selects their defaults."""
     jitter_ms: float | None = None
     """The longest delay of a message under jitter. None leaves that measurement out."""
+    setup: Setup = DEFAULT_SETUP
+    with_etcd: bool = True
+    with_targets: bool = True
 
 
 async def measure(plan: Plan) -> Results:
     """Run the plan. etcd is left out if it is not installed. Raises TenfoldError if a cluster does not recover."""
-    results = Results(plan.rounds, etcd.describe_missing())
+    results = Results(
+        plan.rounds, etcd.describe_missing() if plan.with_etcd else "", setup=plan.setup, has_targets=plan.with_targets
+    )
     try:
         for timeout_ms in plan.election_timeouts_ms:
             for scenario in plan.scenarios:
                 results.faults += await _measure_scenario(plan, scenario, timeout_ms)
             if plan.jitter_ms is not None:
-                results.jitter += await _measure_jitter(plan.jitter_ms, plan.length_s or JITTER_LENGTH_S, timeout_ms)
+                results.jitter += await _measure_jitter(plan, plan.jitter_ms, timeout_ms)
     except RecoveryError as error:
         raise TenfoldError(Code.DEADLINE_EXCEEDED, str(error)) from error
     return results
 
 
 @asynccontextmanager
-async def _running_systems(scenario: Scenario, timeout_ms: int) -> AsyncIterator[dict[str, System]]:
+async def _running_systems(plan: Plan, scenario: Scenario, timeout_ms: int) -> AsyncIterator[dict[str, System]]:
     """Start the systems to which the scenario applies, and yield them by name."""
     async with AsyncExitStack() as stack:
         loses_power = bool(scenario.fault.effects & Effect.LOSES_UNSYNCED_DATA)
-        systems = {TENFOLD: await stack.enter_async_context(run_tenfold(timeout_ms, loses_power=loses_power))}
-        if scenario.applies_to_etcd and not etcd.describe_missing():
+        systems = {
+            TENFOLD: await stack.enter_async_context(run_tenfold(plan.setup, timeout_ms, loses_power=loses_power))
+        }
+        if plan.with_etcd and scenario.applies_to_etcd and not etcd.describe_missing():
             with_relays = scenario.needs_network_control
             systems[ETCD] = await stack.enter_async_context(run_etcd(timeout_ms, with_relays=with_relays))
         yield systems
@@ -76,7 +83,7 @@ async def _running_systems(scenario: Scenario, timeout_ms: int) -> AsyncIterator
 
 async def _measure_scenario(plan: Plan, scenario: Scenario, timeout_ms: int) -> list[FaultResult]:
     length_s = plan.length_s or scenario.default_length_s(timeout_ms / 1000)
-    async with _running_systems(scenario, timeout_ms) as systems:
+    async with _running_systems(plan, scenario, timeout_ms) as systems:
         results = [FaultResult(scenario, name, timeout_ms, length_s) for name in systems]
         for number in range(1, plan.rounds + 1):
             for result in results:
@@ -122,9 +129,10 @@ async def _require_acknowledged(writers: Writers, when: str) -> None:
         raise TenfoldError(Code.DEADLINE_EXCEEDED, f"no node accepted a put within {RECOVERY_TIMEOUT_S:g} s {when}")
 
 
-async def _measure_jitter(jitter_ms: float, length_s: float, timeout_ms: int) -> list[JitterResult]:
+async def _measure_jitter(plan: Plan, jitter_ms: float, timeout_ms: int) -> list[JitterResult]:
+    length_s = plan.length_s or JITTER_LENGTH_S
     results = []
-    async with _running_systems(SCENARIOS[Latency.name], timeout_ms) as systems:
+    async with _running_systems(plan, SCENARIOS[Latency.name], timeout_ms) as systems:
         for name, system in systems.items():
             elections, wait_s = await count_elections(system, jitter_ms / 1000, length_s)
             results.append(JitterResult(name, timeout_ms, jitter_ms, length_s, elections, wait_s))

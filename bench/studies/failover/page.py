@@ -31,9 +31,9 @@ from tenfold.chaos.base.report.page import (
 TONES = {TENFOLD: 0, ETCD: 1}
 SYSTEM_NAMES = {TENFOLD: "Tenfold", ETCD: "etcd"}
 METHOD = (
-    "Each cluster has three processes on this host. Twelve writers each start 20 puts a second, in Tenfold one for "
-    "each shard. The fault hits the node that leads the most shards. A wait lasts from when a put was due until it "
-    "was acknowledged, with all retries, and is also measured while the node returns. A gap is the longest time in "
+    "Each node is a process on this host. Each writer starts 20 puts a second. Tenfold has one writer for each shard, "
+    "and etcd as many. The fault hits the node that leads the most shards. A wait lasts from when a put was due until "
+    "it was acknowledged, with all retries, and is also measured while the node returns. A gap is the longest time in "
     "which a shard acknowledged nothing. Both clients repeat a request that gets no answer for "
     f"{ATTEMPT_TIMEOUT_S:g} s. etcd's first attempts go to all nodes in turn, and its "
     "retries avoid the faulty node. A shard is at full speed while its median wait is as usual. "
@@ -61,7 +61,7 @@ def _build_heading(results: Results) -> Heading:
     worst = max(own_results, key=lambda result: result.worst.wait_s)
     missed = describe_missed(results.targets())
     return Heading(
-        subject="Measured on this host, with real processes.",
+        subject=f"Measured on this host, with real processes: {results.setup.describe()}.",
         verdict="Failover",
         tone="warning" if missed else "good",
         sentence=f"The longest wait of Tenfold's clients was {worst.wait_text}, under {worst.scenario.name}.",

@@ -10,7 +10,7 @@ from tenfold.bench.harness.report import Document
 from tenfold.bench.harness.targets import Target
 from tenfold.bench.harness.text import Table
 from tenfold.bench.studies.failover.scenarios import Scenario
-from tenfold.bench.studies.failover.systems import ETCD, TENFOLD
+from tenfold.bench.studies.failover.systems import DEFAULT_SETUP, ETCD, TENFOLD, Setup
 from tenfold.chaos.base.report.markup import format_duration
 from tenfold.chaos.base.statistics import quantiles
 from tenfold.cluster.limits import DEFAULT
@@ -120,6 +120,8 @@ class Results:
     missing_etcd: str
     faults: list[FaultResult] = field(default_factory=list)
     jitter: list[JitterResult] = field(default_factory=list)
+    setup: Setup = DEFAULT_SETUP
+    has_targets: bool = True
 
     @property
     def election_timeouts_ms(self) -> list[int]:
@@ -139,7 +141,9 @@ class Results:
         return {result.system: [measured.gap_s * 1000 for measured in result.rounds] for result in kills}
 
     def targets(self) -> list[Target]:
-        """Return the targets. There are none unless the default election timeout was measured."""
+        """Return the targets. There are none unless they are wanted, and the default election timeout was measured."""
+        if not self.has_targets:
+            return []
         results = {(result.scenario.name, result.system): result for result in self.at(DEFAULT_TIMEOUT_MS)}
         targets = []
         if ("kill", TENFOLD) in results:

@@ -1,4 +1,4 @@
-"""The two systems under test, behind one interface. Each has three nodes on this host, and one client."""
+"""The two systems under test, behind one interface. Each runs on this host, and has one client."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import dataclass
 from itertools import cycle
 from typing import Protocol, cast
 
@@ -19,6 +20,7 @@ from tenfold.chaos.nemesis.target import Target
 from tenfold.chaos.selftest.tap.connections import follow_partitions
 from tenfold.client.client import Client
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.formats.counts import format_count
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.local.power import prepare_for_power_cuts
@@ -33,6 +35,46 @@ ATTEMPT_TIMEOUT_S = DEFAULT.client_attempt_ms / 1000
 RETRY_DELAY_S = 0.1
 ETCD_CATCH_UP_S = 1.0
 """Time for a restarted etcd node to catch up after it has begun to respond."""
+
+
+@dataclass(frozen=True, slots=True)
+class Setup:
+    """Tenfold's cluster. The default is comparable with etcd's, which always has three nodes and syncs its log."""
+
+    nodes: int = NODES
+    replicas: int = NODES
+    shards: int = SHARDS
+    zones: tuple[str, ...] = ()
+    zone_rtt: str | None = None
+    leaders: str | None = None
+    sync: bool = True
+
+    def create_cluster(self, election_timeout_ms: int) -> LocalCluster:
+        """Return a temporary cluster that has not started. Raises InvalidArgument."""
+        return LocalCluster(
+            self.nodes,
+            self.replicas,
+            self.shards,
+            zones=self.zones,
+            zone_rtt=self.zone_rtt,
+            leaders=self.leaders,
+            election_timeout=election_timeout_ms / 1000,
+        )
+
+    def describe(self) -> str:
+        parts = [
+            format_count(self.nodes, "node"),
+            format_count(self.replicas, "replica"),
+            format_count(self.shards, "shard"),
+            self.zones and f"zones {','.join(self.zones)}",
+            self.zone_rtt and f"round trips {self.zone_rtt}",
+            self.leaders and f"leaders in {self.leaders}",
+            "" if self.sync else "no fsync",
+        ]
+        return ", ".join(part for part in parts if part)
+
+
+DEFAULT_SETUP = Setup()
 
 
 class System(Protocol):
@@ -51,17 +93,16 @@ class System(Protocol):
 
 
 class TenfoldSystem:
-    writer_shards: Sequence[int] = range(1, SHARDS + 1)
-
     def __init__(self, cluster: LocalCluster, client: Client, target: Target) -> None:
         self.target = target
+        self.writer_shards: Sequence[int] = range(1, cluster.settings.shards + 1)
         self._cluster = cluster
         self._client = client
         self._data = RandomData(seed=8)
 
     async def put(self, shard: int) -> None:
         key = self._data.next_key()
-        while shard_of(key, SHARDS) != shard:
+        while shard_of(key, len(self.writer_shards)) != shard:
             key = self._data.next_key()
         while True:
             with suppress(TenfoldError):  # The client has retried until its deadline, or the error was definite.
@@ -86,10 +127,10 @@ class TenfoldSystem:
 
 
 @asynccontextmanager
-async def run_tenfold(election_timeout_ms: int, *, loses_power: bool) -> AsyncIterator[System]:
-    cluster = LocalCluster(NODES, shards=SHARDS, election_timeout=election_timeout_ms / 1000)
-    if loses_power:
-        prepare_for_power_cuts(cluster.launcher)
+async def run_tenfold(setup: Setup, election_timeout_ms: int, *, loses_power: bool) -> AsyncIterator[System]:
+    cluster = setup.create_cluster(election_timeout_ms)
+    if loses_power or not setup.sync:
+        prepare_for_power_cuts(cluster.launcher, sync=setup.sync)
     async with cluster:
         links = ClientLinks(cluster)
         async with follow_partitions(Client(cluster.addresses), links) as client:

@@ -16,7 +16,14 @@ from tenfold.bench.studies.load.options import (
     refuse_options,
 )
 from tenfold.chaos.base.cpu_meter import CpuMeter
-from tenfold.client.cli.cluster.options import parse_zones
+from tenfold.client.cli.cluster.options import (
+    COMPARES_HELP,
+    USUAL_REPLICAS,
+    nodes_option,
+    parse_zones,
+    replicas_option,
+    shards_option,
+)
 from tenfold.client.cli.output import Exit, fail
 from tenfold.client.core.arguments import parse_addresses
 from tenfold.cluster.errors import invalid
@@ -24,6 +31,7 @@ from tenfold.cluster.formats.counts import format_count
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.local.power import prepare_for_power_cuts
 from tenfold.cluster.remote.remote_cluster import RemoteCluster
 from tenfold.cluster.remote.target import RemoteTarget, target_in_directory
 from tenfold.cluster.ring.zones import require_zone
@@ -31,30 +39,19 @@ from tenfold.cluster.security.token import TOKEN_VARIABLE
 from tenfold.node.faults.cpu_limit import SHARE_MIN
 
 REPLICAS = (1, 3, 5)
-USUAL_REPLICAS = 3
 NODES_SHARE_MAX = 0.75
 """Small nodes may take this share of the host's cores together. The generators and the kernel need the rest."""
 
-Nodes = Annotated[
-    str | None,
-    typer.Option("--nodes", help="Draw a curve for each of these numbers of nodes. Default: one per replica or zone."),
-]
+Nodes = Annotated[str | None, nodes_option(COMPARES_HELP, "Default: one per replica or zone.")]
 Replicas = Annotated[
     str | None,
-    typer.Option(
-        "--replicas",
-        help="Draw a curve for each of these replication factors. Default: 1,3,5, or 3 for several --nodes, or one "
-        "replica for each zone.",
-    ),
+    replicas_option(COMPARES_HELP, "Default: 1,3,5, or 3 for several --nodes, or one replica for each zone."),
 ]
 NodeCpu = Annotated[
     str | None,
     typer.Option("--node-cpu", help="Limit each node to this share of one core, from 5% to 100%. Default: no limit."),
 ]
-Shards = Annotated[
-    int | None,
-    typer.Option("--shards", min=1, max=DEFAULT.shards_max, help=f"Create this many shards. Default: {SHARDS}."),
-]
+Shards = Annotated[int | None, shards_option(f"Default: {SHARDS}.", low=1, high=DEFAULT.shards_max)]
 Directory = Annotated[
     Path | None,
     typer.Option("--dir", help="Measure the running cluster in this directory, instead of temporary ones."),
@@ -78,6 +75,7 @@ class ClusterOptions(NamedTuple):
     zone_rtt: str | None
     leaders: str | None
     election_timeout: str | None
+    no_sync: bool | None = None
 
 
 def parse_node_cpu(text: str | None) -> float | None:
@@ -97,7 +95,7 @@ def plan_clusters(options: ClusterOptions, client_zone: str) -> list[LocalCluste
     sizes = list_sizes(options)
     if share := parse_node_cpu(options.node_cpu):
         _require_cores(max(nodes for nodes, _ in sizes), share)
-    return [
+    clusters = [
         LocalCluster(
             nodes=nodes,
             replicas=replicas,
@@ -109,6 +107,10 @@ def plan_clusters(options: ClusterOptions, client_zone: str) -> list[LocalCluste
         )
         for nodes, replicas in sizes
     ]
+    if options.no_sync:
+        for cluster in clusters:
+            prepare_for_power_cuts(cluster.launcher, sync=False)
+    return clusters
 
 
 def list_sizes(options: ClusterOptions) -> list[tuple[int, int]]:

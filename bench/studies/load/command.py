@@ -51,7 +51,7 @@ from tenfold.bench.studies.load.results import Results
 from tenfold.bench.studies.load.runner import FULL_SEARCH, Plan, Search, measure_clusters
 from tenfold.bench.studies.load.workload_file import FileLoad
 from tenfold.chaos.base.report.plots import NO_PLOT
-from tenfold.client.cli.cluster.options import ElectionTimeout, Leaders, ZoneRtt, Zones
+from tenfold.client.cli.cluster.options import ElectionTimeout, Leaders, Sync, ZoneRtt, Zones
 from tenfold.client.cli.command import command, definite_failures, was_passed
 from tenfold.client.cli.output import Output, note
 from tenfold.cluster.cgroups import usable_cores
@@ -149,6 +149,7 @@ async def measure_load(
     zone_rtt: ZoneRtt = None,
     leaders: Leaders = None,
     election_timeout: ElectionTimeout = None,
+    sync: Sync = True,
     zone: Zone = None,
     running: Directory = None,
     address: Address = None,
@@ -187,7 +188,9 @@ async def measure_load(
         is_peak_only=peak_only,
         search=Search(fills_knee=False, ends_at=time.monotonic() + QUICK_SEARCH_S) if quick else FULL_SEARCH,
     )
-    settings = ClusterOptions(nodes, node_cpu, replicas, shards, zones, zone_rtt, leaders, election_timeout)
+    settings = ClusterOptions(
+        nodes, node_cpu, replicas, shards, zones, zone_rtt, leaders, election_timeout, not sync or None
+    )
     temporary = plan_clusters(settings, plan.zone) if is_temporary else []
     async with AsyncExitStack() as stack:
         with definite_failures():
@@ -203,6 +206,8 @@ async def measure_load(
             await _start_clusters(temporary, stack)
             curves, placements = await measure_clusters(clusters, plan)
     description = f"{load.describe()}, from the zone {zone}" if zone else load.describe()
+    if not sync:
+        description += ", without fsync"
     built_in = load if isinstance(load, Load) else None
     results = Results(description, built_in, curves, placements, target_rate, _list_typed_options(context), quick)
     write_report(output, out, results, other_programs)
@@ -255,7 +260,7 @@ def _announce(plan: Plan, cluster: ClusterHandle) -> None:
 def _list_typed_options(context: typer.Context) -> dict[str, str | None]:
     """Return the options that differ from their defaults, except those of the output. A flag has the value None."""
     return {
-        option.opts[0]: None if value is True else str(value)
+        (option.secondary_opts if value is False else option.opts)[0]: None if isinstance(value, bool) else str(value)
         for option in context.command.params
         if (value := context.params.get(option.name or "")) not in (None, option.default)
         and option.name not in ("out", "json")

@@ -9,6 +9,7 @@ import typer
 from tenfold.bench.harness.host import check_host
 from tenfold.bench.harness.report import DEFAULT_OUT, INTERRUPTED, OutOption, QuickOption
 from tenfold.bench.studies.scale.results import build_report
+from tenfold.client.cli.cluster.options import shards_option
 from tenfold.client.cli.command import command
 from tenfold.client.cli.interrupts import run_interruptible
 from tenfold.client.cli.output import Output, note, run_command
@@ -50,10 +51,7 @@ def scale(
         typer.Option(metavar="N,...", help=f"Simulate clusters of these sizes, or none. Default: {SIMULATED_SIZES}."),
     ] = None,
     shards: Annotated[
-        int | None,
-        typer.Option(
-            min=1, max=DEFAULT.shards_max, help="Give each cluster this many shards. Default: 12, or one for each node."
-        ),
+        int | None, shards_option("Default: 12, or one for each node.", low=1, high=DEFAULT.shards_max)
     ] = None,
 ) -> None:
     """Count the work per write as a cluster grows, and name the first limit.

@@ -30,7 +30,15 @@ from tenfold.chaos.selftest.sim.knobs import CLIENTS, NODES_MAX, SHARDS_MAX
 from tenfold.chaos.selftest.workloads.registry import (
     is_workload_file,
 )
-from tenfold.client.cli.cluster.options import ElectionTimeout, Leaders, ZoneRtt, Zones
+from tenfold.client.cli.cluster.options import (
+    ElectionTimeout,
+    Leaders,
+    ZoneRtt,
+    Zones,
+    nodes_option,
+    replicas_option,
+    shards_option,
+)
 from tenfold.client.cli.command import command, was_passed
 from tenfold.client.cli.output import Exit, Output, fail, note
 from tenfold.cluster.errors import invalid
@@ -66,10 +74,7 @@ Duration = Annotated[
         "A workload file gets 30s by default."
     ),
 ]
-Replicas = Annotated[
-    int | None,
-    typer.Option(help="Keep this many replicas of each shard. Default: 3.", min=NODES_MIN, max=NODES_MAX),
-]
+Replicas = Annotated[int | None, replicas_option("Default: 3.", low=NODES_MIN, high=NODES_MAX)]
 Out = Annotated[
     Path | None,
     typer.Option(help="Write the results to this directory. Default: only a workload file's failure, under build/sim."),
@@ -99,13 +104,8 @@ Workload = Annotated[
         "cache, an extension's, or all. `tenfold docs simulator` lists them."
     ),
 ]
-Nodes = Annotated[
-    int, typer.Option(help=f"Simulate this many nodes, from {NODES_MIN} to {NODES_MAX}. With 0, the seed decides.")
-]
-Shards = Annotated[
-    int,
-    typer.Option(help="Simulate this many data shards. With 0, the seed decides.", min=0, max=SHARDS_MAX),
-]
+Nodes = Annotated[int, nodes_option(f"The simulator takes {NODES_MIN} to {NODES_MAX}. With 0, the seed decides.")]
+Shards = Annotated[int, shards_option("With 0, the seed decides.", low=0, high=SHARDS_MAX)]
 Clients = Annotated[
     int,
     typer.Option(

@@ -19,7 +19,17 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from tenfold.client.cli.cluster.node_control import warn_about_killed, warn_about_start
-from tenfold.client.cli.cluster.options import ElectionTimeout, Leaders, ZoneRtt, Zones, parse_zones
+from tenfold.client.cli.cluster.options import (
+    USUAL_REPLICAS_HELP,
+    ElectionTimeout,
+    Leaders,
+    ZoneRtt,
+    Zones,
+    nodes_option,
+    parse_zones,
+    replicas_option,
+    shards_option,
+)
 from tenfold.client.cli.command import DEFAULT_DIRECTORY, Dir, command, definite_failures
 from tenfold.client.cli.layout import terminal_width
 from tenfold.client.cli.lookup import find_remote, is_default_cluster, require_local
@@ -54,13 +64,7 @@ HOST_DISAGREEMENT_HINT = (
 
 app = typer.Typer()
 
-Replicas = Annotated[
-    int | None,
-    typer.Option(
-        help="Keep this many replicas of each shard; `tenfold replicas` changes that later. Default: 3, or the number "
-        "of nodes if there are fewer."
-    ),
-]
+Replicas = Annotated[int | None, replicas_option("`tenfold replicas` changes that later.", USUAL_REPLICAS_HELP)]
 BasePort = Annotated[
     int | None,
     typer.Option(
@@ -139,12 +143,9 @@ NoAuth = Annotated[
 async def up(
     output: Output,
     context: typer.Context,
-    nodes: Annotated[int | None, typer.Option(help=f"Create this many nodes. Default: {DEFAULT_NODES}.")] = None,
+    nodes: Annotated[int | None, nodes_option(f"Default: {DEFAULT_NODES}.")] = None,
     replicas: Replicas = None,
-    shards: Annotated[
-        int | None,
-        typer.Option(help=f"Split the data into this many shards. Fixed at creation. Default: {DEFAULT_SHARDS}."),
-    ] = None,
+    shards: Annotated[int | None, shards_option(f"Fixed at creation. Default: {DEFAULT_SHARDS}.")] = None,
     directory: Dir = DEFAULT_DIRECTORY,
     protocols: Protocols = None,
     zones: Zones = None,

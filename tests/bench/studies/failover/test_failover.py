@@ -14,7 +14,7 @@ from tenfold.bench.studies.failover.results import FaultResult, JitterResult, Re
 from tenfold.bench.studies.failover.scenarios import SCENARIOS
 from tenfold.bench.studies.failover.waits import Put
 from tenfold.chaos.nemesis.catalog import NODE_FAULTS
-from tenfold.client.cli.output import run_app
+from tenfold.client.cli.output import Exit, run_app
 from tenfold.cluster.errors import Code
 from tests.client.virtual_time import run
 from tests.refused import refused
@@ -119,6 +119,52 @@ def test_the_default_is_fifty_kills():
 def test_bad_options_are_refused_by_name(options, problem):
     with refused(Code.INVALID_ARGUMENT, problem):
         command.make_plan(**dict.fromkeys(("faults", "rounds", "seconds", "election_timeout", "jitter")) | options)
+
+
+def plan_of(options, tmp_path, monkeypatch):
+    """Return the exit code of the command, and the plan that it would measure."""
+    plans = []
+
+    async def measure(plan):
+        plans.append(plan)
+        return Results(1, "", [result_of("pause", "tenfold", 9)], setup=plan.setup, has_targets=plan.with_targets)
+
+    monkeypatch.setattr(command, "measure", measure)
+    monkeypatch.setattr(command, "check_host", lambda: 0.0)
+    monkeypatch.setattr("tenfold.bench.harness.host.measure_other_programs", lambda: 0.0)
+    arguments = ["bench", "failover", "--out", str(tmp_path), *options.split()]
+    return run_app(compose(arguments), arguments), next(iter(plans), None)
+
+
+@pytest.mark.parametrize(
+    ("options", "cluster", "with_etcd", "code"),
+    [
+        ("", "3 nodes, 3 replicas, 12 shards", True, 1),
+        ("--no-etcd --no-targets", "3 nodes, 3 replicas, 12 shards", False, 0),
+        ("--replicas 5", "5 nodes, 5 replicas, 12 shards", False, 0),
+        ("--zones a,b,c,d --no-sync --targets", "4 nodes, 3 replicas, 12 shards, zones a,b,c,d, no fsync", False, 1),
+    ],
+)
+def test_etcd_and_the_targets_belong_to_the_default_cluster(options, cluster, with_etcd, code, tmp_path, monkeypatch):
+    exit_code, plan = plan_of(options, tmp_path, monkeypatch)
+    assert (exit_code, plan.with_etcd) == (code, with_etcd)
+    assert all(f"{cluster}." in (tmp_path / name).read_text() for name in ("failover.txt", "failover.html"))
+
+
+@pytest.mark.parametrize(
+    ("options", "problem"),
+    [
+        ("--replicas 5 --etcd", "etcd: is comparable only with the default cluster"),
+        ("--replicas 2", "replicas: 2, must be at least 3"),
+        ("--nodes 3 --replicas 5", "5 replicas need at least as many nodes"),
+        ("--zones a,b,c --zone-rtt 90ms --election-timeout 200ms,1s", "too short for the round trip"),
+    ],
+)
+def test_a_cluster_that_cannot_be_measured_is_refused_before_any_starts(
+    options, problem, tmp_path, monkeypatch, capsys
+):
+    assert plan_of(options, tmp_path, monkeypatch) == (Exit.USAGE, None)
+    assert problem in capsys.readouterr().err
 
 
 def result_of(fault, system, *waits_s, full_speed_after_s=1, timeout_ms=1000, length_s=15):
