@@ -31,7 +31,7 @@ from tenfold.chaos.watch.watcher import DEADLINE_S, Watcher
 from tenfold.client.cli.lookup import connect
 from tenfold.client.cli.output import USAGE_ERROR_CODES, Exit, Failure, Output, discard_output, fail, note
 from tenfold.client.core.tasks import cancel_and_wait
-from tenfold.cluster.errors import TenfoldError, invalid
+from tenfold.cluster.errors import TenfoldError
 
 HISTORY = "history.jsonl"
 REPORT = "report.md"
@@ -79,14 +79,11 @@ async def _start(stack: AsyncExitStack, directory: Path, *, for_dashboard: bool)
 
 def _create_results(out: Path | None) -> Path:
     """Create the directory with an empty history, because another run would take an empty directory for its own."""
-    try:
-        while True:
-            results = create_run_directory(out, time.strftime("watch-%Y%m%d-%H%M%S"))
-            with suppress(FileExistsError):  # Another watcher has just taken it.
-                (results / HISTORY).touch(exist_ok=False)
-                return results
-    except OSError as error:
-        raise invalid("out", f"{error.filename}: {error.strerror}") from None
+    while True:
+        results = create_run_directory(out, time.strftime("watch-%Y%m%d-%H%M%S"))
+        with suppress(FileExistsError):  # Another watcher has just taken it.
+            (results / HISTORY).touch(exist_ok=False)
+            return results
 
 
 def _write_history(watcher: Watcher, results: Path) -> None:

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import re
+import tempfile
 from pathlib import Path
+
+from tenfold.cluster.errors import invalid
 
 RUNS = Path("build/chaos")
 """The default parent of a run's directory."""
@@ -19,14 +22,20 @@ def create_run_directory(out: Path | None, name: str) -> Path:
     """Create and return the directory `out`, or `name` under `RUNS` if `out` is None.
 
     If that path is a file or a directory with contents, the first free suffix of `-2`, `-3` and so on is appended.
+    Raises InvalidArgument if the directory cannot be written.
     """
     requested = out if out is not None else RUNS / name
     directory = requested
     number = 1
-    while directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
-        number += 1
-        directory = requested.with_name(f"{requested.name}-{number}")
-    directory.mkdir(parents=True, exist_ok=True)
+    try:
+        while directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
+            number += 1
+            directory = requested.with_name(f"{requested.name}-{number}")
+        directory.mkdir(parents=True, exist_ok=True)
+        tempfile.TemporaryFile(dir=directory).close()  # An empty directory that exists already may be read-only.
+    except OSError as error:
+        advice = "name a writable directory with --out"
+        raise invalid("out", f"cannot write the results to {directory}: {error.strerror}; {advice}") from None
     return directory
 
 

@@ -20,6 +20,7 @@ from tenfold.chaos.run_command.options import (
     Faults,
     Fencing,
     File,
+    Junit,
     LockTtl,
     Out,
     PlantedBug,
@@ -107,6 +108,7 @@ class RunArguments:
     quick: Quick = False
     fail_fast: FailFast = False
     verbose: Verbose = False
+    junit: Junit = None
 
 
 def with_implied_values(

@@ -145,7 +145,11 @@ FailFast = Annotated[
 ]
 Verbose = Annotated[
     bool,
-    typer.Option("--verbose", help="Also print the counters and the steps that are otherwise only in the report."),
+    typer.Option("--verbose", help="Also print every guarantee, the counters and the steps of the run."),
+]
+Junit = Annotated[
+    Path | None,
+    typer.Option(metavar="FILE", help="Write a test case for each guarantee to this JUnit XML file. Default: no file."),
 ]
 RunningCluster = Annotated[
     Path | None,

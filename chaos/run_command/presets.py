@@ -7,7 +7,6 @@ schedule. The others run in rounds, which are fixed sequences of steps, such as 
 from __future__ import annotations
 
 import inspect
-import itertools
 from collections.abc import Iterable
 from typing import Annotated, Any, NamedTuple
 
@@ -33,6 +32,8 @@ ALL_SERVICES = ",".join(name for name in workloads_with("workload") if name not 
 ALL_INFRASTRUCTURE_FAULTS = "kill,pause,cut,latency,slow-disk,full,clock,kill-all,power"
 NEUTRAL_FLAGS = ("--verbose", "--fail-fast", "--quick")
 """They may come before the name of a preset, a workload or a file, and do not select `any`."""
+NEUTRAL_OPTION = "--junit"
+"""The same, but it takes a value."""
 WORKLOAD_OPTIONS = ("--workload", "--load")
 OLD_FIELDS = {"load": "workload"}
 """An `experiment.py` that a user wrote for 0.11.0 or earlier has these names."""
@@ -55,7 +56,7 @@ class PresetGroup(Group):
 
     def parse_args(self, context: Any, arguments: list[str]) -> list[str]:
         """Parse the command line, after inserting the preset if it names none."""
-        flags = list(itertools.takewhile(NEUTRAL_FLAGS.__contains__, arguments))
+        flags = arguments[: _count_neutral_words(arguments)]
         rest = self._with_preset(context, arguments[len(flags) :], is_quick="--quick" in arguments)
         return super().parse_args(context, [*rest, *flags])
 
@@ -77,6 +78,19 @@ class PresetGroup(Group):
     def format_help(self, context: Any, formatter: Any) -> None:
         """List the presets, and then the options of `any`."""
         typer.echo(format_help_page(self, context, default=self.commands["any"]))
+
+
+def _count_neutral_words(arguments: list[str]) -> int:
+    """Return how many words at the start of a command line select no preset."""
+    count = 0
+    while count < len(arguments):
+        if arguments[count] == NEUTRAL_OPTION:
+            count += 2
+        elif arguments[count] in NEUTRAL_FLAGS or arguments[count].startswith(f"{NEUTRAL_OPTION}="):
+            count += 1
+        else:
+            break
+    return count
 
 
 class Preset(NamedTuple):

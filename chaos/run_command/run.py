@@ -88,7 +88,7 @@ async def _perform(
         is_interrupted = isinstance(error, asyncio.CancelledError)
         is_refused = exit_code(error) == Exit.USAGE
         if findings.violations or (findings.undecided and not is_refused) or is_interrupted:
-            print_verdict(findings, output, results / experiment.REPORT, verbose=verbose)
+            _report(findings, output, results, arguments)
         if findings.violations:
             fail(Exit.FAILED, "interrupted" if is_interrupted else f"the run ended early: {error!r}")
         if is_interrupted:
@@ -97,7 +97,11 @@ async def _perform(
 
 
 def _create_results(options: Options, arguments: RunArguments) -> Path:
-    """Create the directory of the results, now that the options are accepted."""
+    """Create the directory of the results and the JUnit file, now that the options are accepted."""
+    from tenfold.chaos.selftest.report.junit import begin_junit
+
+    if arguments.junit is not None:
+        begin_junit(arguments.junit)
     results = create_run_directory(arguments.out, f"{arguments.name or '-'.join(options.workloads)}-{options.seed}")
     if not arguments.name:
         _note_omitted_services(options.workloads)
@@ -142,7 +146,7 @@ async def run(arguments: RunArguments, context: typer.Context, output: Output) -
                     outcome = await _perform(run_on, options, results, output, arguments)
         advice = "see `tenfold status`"
     with _reserving_violation_code():
-        code = print_verdict(outcome.check, output, results / experiment.REPORT, verbose=arguments.verbose)
+        code = _report(outcome.check, output, results, arguments)
     if outcome.recovery_error:
         note(f"error: the cluster never healed: {outcome.recovery_error} (cluster-recovers); {advice}")
         if code != Exit.FAILED:  # the exit code of a violation takes precedence
@@ -238,6 +242,19 @@ def _choose_faults(cluster: ClusterHandle, faults: tuple[str, ...], *, are_defau
         note(f"it injects {SUBSTITUTE_FAULT} instead")
         return parse_faults(SUBSTITUTE_FAULT)
     return possible
+
+
+def _report(findings: CheckResult, output: Output, results: Path, arguments: RunArguments) -> int:
+    """Print the verdict, write the JUnit file if one is wanted, and return the exit code."""
+    from tenfold.chaos.selftest.experiment import REPORT
+    from tenfold.chaos.selftest.report.junit import write_junit
+
+    if arguments.junit is not None:
+        try:
+            write_junit(arguments.junit, {"": findings})
+        except OSError as error:  # The verdict matters more than its file.
+            note(f"warning: cannot write {arguments.junit}: {error.strerror}")
+    return print_verdict(findings, output, results / REPORT, verbose=arguments.verbose)
 
 
 def print_verdict(

@@ -132,9 +132,9 @@ def test_invalid_options_are_refused_before_anything_starts(arguments, problem, 
 
 @pytest.mark.parametrize("inside", ["x", "x/y"])
 def test_an_unusable_output_directory_is_reported(inside, capsys):
-    assert run_app(app, ["run", "kill", "--out", f"/dev/null/{inside}"]) == 4
+    assert run_app(app, ["run", "kill", "--out", f"/dev/null/{inside}"]) == 64
     last = capsys.readouterr().err.splitlines()[-1]
-    assert last.startswith("error: /dev/null") and last.endswith(": Not a directory")
+    assert "to /dev/null/x" in last and last.endswith(": Not a directory; name a writable directory with --out")
 
 
 def test_durations_have_units():

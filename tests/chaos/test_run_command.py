@@ -149,3 +149,33 @@ def test_the_first_line_of_any_names_the_services_that_it_leaves_out(run, capsys
     run(line)
     first_line = capsys.readouterr().err.splitlines()[0]
     assert first_line.startswith(f"this run leaves out {omitted};") if omitted else "leaves out" not in first_line
+
+
+@pytest.mark.parametrize("line", ["", "lock", "--faults pause", "--quick"])
+@pytest.mark.parametrize("option", ["--junit ci/junit.xml", "--junit=ci/junit.xml"])
+def test_junit_selects_no_other_experiment_and_a_crash_leaves_an_error_in_it(run, monkeypatch, tmp_path, line, option):
+    monkeypatch.setattr(experiment, "draw_seed", lambda: 1)
+    run(line)
+    plain = run.options
+    assert run(f"{option} {line}") == 4
+    assert run.options == plain and run.options is not plain
+    assert 'errors="1"' in (tmp_path / "ci/junit.xml").read_text()
+
+
+def test_a_violation_before_a_crash_is_a_failure_in_the_junit_file(run, tmp_path):
+    assert run("kill --junit junit.xml", events=["fail"]) == 1
+    assert '<failure message="violated: ' in (tmp_path / "junit.xml").read_text()
+
+
+@pytest.mark.parametrize(
+    ("line", "advice"),
+    [
+        ("", "with --out"),
+        ("kill --out build/a", "with --out"),
+        ("--junit build/junit.xml", "junit: cannot write"),
+    ],
+)
+def test_an_unwritable_output_is_a_usage_error(run, tmp_path, capsys, line, advice):
+    (tmp_path / "build").touch()
+    assert run(line) == 64 and not hasattr(run, "options")
+    assert advice in capsys.readouterr().err

@@ -22,7 +22,6 @@ from tenfold.chaos.selftest.history import Header
 from tenfold.chaos.selftest.sim import case as cases
 from tenfold.chaos.selftest.sim.run import SeedResult
 from tenfold.client.cli.output import note
-from tenfold.cluster.errors import invalid
 
 START_OF_HISTORY = re.compile(rb'^(?=\{"history":)', re.MULTILINE)
 
@@ -31,11 +30,7 @@ class ResultDirectory:
     """A new directory at or beside `out`, as in `chaos run`. Raises InvalidArgument if it cannot be written."""
 
     def __init__(self, out: Path) -> None:
-        try:
-            self.path = create_run_directory(out, "")
-        except OSError as error:
-            raise invalid("out", f"{error.filename}: {error.strerror}") from None
-        cases.check_writable(self.path / "result.json")
+        self.path = create_run_directory(out, "")
         self._saved_rank = -1
 
     def add(self, case: cases.Case, result: SeedResult) -> None:
