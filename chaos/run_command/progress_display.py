@@ -1,7 +1,7 @@
 """Shows the progress of `chaos run` on stderr: the phase, and an estimate of the time that is left.
 
 A terminal gets one line with a bar. A thread redraws it, because the checkers block the event loop. A file or a pipe
-gets a line for each phase, which is repeated during a long one.
+gets a few lines, however long the run is: its first two phases, and then the current one at even intervals.
 
 The estimates of the phases are those of an idle host. They are multiplied by the *slowdown*: how much longer the work
 of the run has taken so far than was expected.
@@ -25,8 +25,10 @@ BAR_CELLS = 20
 CLEAR_LINE = "\r\x1b[K"
 DEFAULT_COLUMNS = 80
 REDRAW_INTERVAL_S = 0.5
-REPEAT_INTERVAL_S = 14.0
-"""Details arrive every 5 s, so every third one repeats the phase."""
+FIRST_PHASES = 2
+PHASE_LINES_MAX = 7
+PHASE_INTERVAL_MIN_S = 14.0
+"""Details arrive every 5 s, so at most every third one repeats the phase."""
 ROUNDING_S = 5
 PRIOR_WORK_S = 10.0
 """The slowdown starts as if this much work had taken its expected time, so that one short phase does not decide it."""
@@ -41,6 +43,7 @@ class ProgressDisplay:
         self._has_bar = sys.stderr.isatty() and os.environ.get("TERM") != "dumb"
         self._phase: Phase | None = None
         self._started_at = self._phase_started_at = self._printed_at = clock()
+        self._phase_lines = 0
         self._expected_work_s = self._actual_work_s = PRIOR_WORK_S  # of the phases that have ended
         self._writing = threading.Lock()
         self._closed = threading.Event()
@@ -64,15 +67,25 @@ class ProgressDisplay:
                     self._expected_work_s += self._phase.expected_s - self._phase.timed_s
                     self._actual_work_s += self._work_s(self._phase)
                 self._phase, self._phase_started_at = line, self._clock()
-                if self._verbose or not self._has_bar:
+                if self._verbose or self._is_line_due(line, is_new=True):
                     self._print_phase(line)
             elif self._verbose or isinstance(line, Notice):
                 self._print(line)
-            elif self._phase and not self._has_bar and self._clock() - self._printed_at >= REPEAT_INTERVAL_S:
+            elif self._phase and self._is_line_due(self._phase, is_new=False):
                 self._print_phase(self._phase)
             self._draw()
 
+    def _is_line_due(self, phase: Phase, *, is_new: bool) -> bool:
+        """Spread the lines that a log may still get over the time that is left."""
+        lines_left = PHASE_LINES_MAX - self._phase_lines
+        if self._has_bar or lines_left <= 0:
+            return False
+        if is_new and self._phase_lines < FIRST_PHASES:
+            return True
+        return self._clock() - self._printed_at >= max(PHASE_INTERVAL_MIN_S, self._left_s(phase) / lines_left)
+
     def _print_phase(self, phase: Phase) -> None:
+        self._phase_lines += 1
         self._print(f"{phase} ({self._clock() - self._started_at:.0f} s so far, {self._describe_time_left(phase)})")
 
     def _print(self, line: str) -> None:

@@ -26,7 +26,7 @@ from tenfold.chaos.selftest.checkers.situations import situation_figures
 from tenfold.chaos.selftest.experiment import HISTORY, REPORT, Options, Outcome, write_options
 from tenfold.chaos.selftest.experiment.forecast import CHECKING
 from tenfold.chaos.selftest.history import Header, HistoryError, Recorder, make_header, read_history
-from tenfold.chaos.selftest.progress import Notice, Phase
+from tenfold.chaos.selftest.progress import Notice, Phase, Setup
 from tenfold.chaos.selftest.report.groups_page import write_groups_reports
 from tenfold.chaos.selftest.service import scenarios_of
 from tenfold.chaos.selftest.verdict import (
@@ -112,7 +112,9 @@ async def run_in_groups(run: RunExperiment, options: Options, directory: Path, p
 def _report_in_group(progress: Progress, later_s: float, line: str) -> None:
     """Pass a line on. The time that is left after a phase includes `later_s` for the remaining groups."""
     later_groups = Phase("the remaining groups", later_s, timed_s=later_s)
-    progress(line.followed_by(later_groups) if isinstance(line, Phase) else line)
+    if isinstance(line, Phase):
+        line = line.followed_by(later_groups)
+    progress(str(line) if isinstance(line, Setup) else line)
 
 
 def check_grouped_run(directory: Path, progress: Progress) -> CheckResult:

@@ -1,7 +1,7 @@
 """The kinds of lines with which an experiment reports its progress.
 
 An experiment passes each line to a function, which may simply be `print`. A plain string is a detail, such as a counter
-or a step of a fault, which `chaos run` shows only with `--verbose`. The two kinds of strings below are always shown.
+or a step of a fault, which `chaos run` shows only with `--verbose`. The kinds of strings below need no option.
 """
 
 from __future__ import annotations
@@ -11,6 +11,10 @@ from typing import Self
 
 class Notice(str):
     """A line that stays on the screen, such as the seed of the run."""
+
+
+class Setup(Notice):
+    """Describes the cluster or the workloads of a run. Of a run in groups, these are details."""
 
 
 class Phase(str):

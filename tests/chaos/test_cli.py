@@ -54,7 +54,7 @@ def test_check_reports_the_verdict_and_its_reason(path, capsys, final, code, ver
     assert result["acknowledged_lost"] == (verdict == "violation")
     assert run_app(app, ["check", str(path)]) == code
     printed = capsys.readouterr().out
-    assert printed.splitlines()[-1].startswith(f"verdict: {verdict}")
+    assert printed.startswith(f"verdict: {verdict}")
     assert ("lost: put by process 1 of v2" in printed and "key k:" in printed) is (verdict == "violation")
 
 
@@ -98,7 +98,7 @@ def test_workloads_are_checked_separately_and_the_worst_verdict_counts(path, cap
     assert {name: part["verdict"] for name, part in result["loads"].items()} == {"kv": "ok", "queue": "violation"}
     assert (result["operations"], result["acknowledged"], result["acknowledged_lost"]) == (4, 2, 1)
     assert run_app(app, ["check", str(path)]) == 1
-    assert "  queue: lane/1: a.1 was accepted but never delivered" in capsys.readouterr().out
+    assert "queue-durable was violated: lane/1: a.1 was accepted but never delivered" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(

@@ -39,6 +39,19 @@ def test_a_log_gets_the_phases_and_only_on_request_the_details(capsys, verbose, 
     assert capsys.readouterr().err.splitlines() == [*first_lines, *later_lines]
 
 
+@pytest.mark.parametrize("length_s", [60, 3600])
+def test_a_log_gets_a_few_lines_that_are_spread_over_the_run(capsys, length_s):
+    times_s = [0]
+    with ProgressDisplay(verbose=False, clock=lambda: times_s[-1]) as display:
+        for time_s in range(0, length_s, 5):
+            times_s.append(time_s)
+            later_s = length_s - time_s - 5
+            display.report(Phase("a phase", 5, later_s, timed_s=5, later_timed_s=later_s))
+    printed_s = [int(line.split()[2][1:]) for line in capsys.readouterr().err.splitlines()]
+    assert len(printed_s) <= 7
+    assert all(later - earlier <= length_s / 4 for earlier, later in pairwise([*printed_s, length_s]))
+
+
 def test_a_terminal_gets_a_bar_that_fits_its_width_and_disappears(monkeypatch):
     monkeypatch.setenv("TERM", "xterm")
     reader, writer = os.openpty()
@@ -69,7 +82,7 @@ def test_the_forecast_follows_the_speed_of_the_host_except_for_the_duration(caps
     phases = [starting_phase(options), *fault_phases(options), healing_phase(reading), reading, CHECKING]
     lengths_s = [phase.timed_s + slowdown * (phase.expected_s - phase.timed_s) for phase in phases]
     times_s = [0.0]
-    with ProgressDisplay(verbose=False, clock=lambda: times_s[-1]) as display:
+    with ProgressDisplay(verbose=True, clock=lambda: times_s[-1]) as display:
         for phase, length_s in zip(phases[:5], lengths_s, strict=False):
             display.report(phase)
             times_s.append(times_s[-1] + length_s)

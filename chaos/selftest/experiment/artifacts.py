@@ -6,11 +6,16 @@ OUT/report.html     the verdict for people, with charts
 OUT/report.md       the verdict as text, with its plots beside it
 OUT/logs/           the nodes' logs
 OUT/cluster/        the nodes' directories; deleted if the verdict is ok
+OUT/cluster.txt     how to start that cluster again
+
+CI jobs publish this directory, so it contains no key or password.
 """
 
 from __future__ import annotations
 
+import shlex
 import shutil
+import tempfile
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -33,13 +38,26 @@ from tenfold.chaos.selftest.workloads.registry import is_workload_file
 from tenfold.chaos.selftest.workloads.requirements import load_model
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.handle import ClusterHandle
-from tenfold.cluster.local.layout import Layout
+from tenfold.cluster.local.layout import MASTER_KEYS, Layout
 from tenfold.cluster.local.node_log import copy_log
 from tenfold.cluster.topology import Topology
 
 HISTORY = "history.jsonl"
 REPORT = "report.md"
 LOGS = "logs"
+CLUSTER_DIRECTORY = "cluster"
+CLUSTER_NOTE = "cluster.txt"
+RESTART_ADVICE = """The folder `cluster` has the data of the nodes, without the cluster's password and keys.
+To inspect it, run this here. The cluster gets a new password.
+
+    tenfold up --dir cluster
+"""
+KEYS_ADVICE = """
+Encrypted objects also need the master keys, which are in a temporary directory of the host that ran the experiment.
+Copy them back before you start the cluster:
+
+    cp {path} cluster/
+"""
 
 
 def write_options(options: Options, directory: Path) -> None:
@@ -76,6 +94,23 @@ def keep_logs(cluster_directory: Path, into: Path) -> None:
     if layout.exists():
         for node in layout.read().names:
             keep_log(layout, node, into)
+
+
+def remove_secrets(directory: Path) -> None:
+    """Take the password and the master keys out of the stopped cluster that a run has kept in `directory`, if any."""
+    layout = Layout(directory / CLUSTER_DIRECTORY)
+    if not layout.root.is_dir():
+        return
+    layout.forget_protocols()
+    advice = RESTART_ADVICE
+    keys = layout.root / MASTER_KEYS
+    with suppress(OSError):  # If there are keys that cannot be saved elsewhere, they are deleted all the same.
+        if keys.exists():
+            saved = shutil.copy(keys, tempfile.mkdtemp(prefix="tenfold-keys-"))
+            advice += KEYS_ADVICE.format(path=shlex.quote(str(saved)))
+    for path in layout.root.glob(f"{MASTER_KEYS}*"):  # A killed node may have left a temporary copy.
+        path.unlink()
+    (directory / CLUSTER_NOTE).write_text(advice)
 
 
 def keep_log(layout: Layout, node: str, into: Path) -> None:

@@ -30,11 +30,13 @@ from tenfold.chaos.selftest.checkers.leaders import record_loop_lag
 from tenfold.chaos.selftest.checkers.result import CheckResult, Progress
 from tenfold.chaos.selftest.experiment.alarms import Alarms
 from tenfold.chaos.selftest.experiment.artifacts import (
+    CLUSTER_DIRECTORY,
     HISTORY,
     LOGS,
     check_run,
     describe_cluster,
     keep_logs,
+    remove_secrets,
     write_options,
 )
 from tenfold.chaos.selftest.experiment.faults import FaultPhase
@@ -56,7 +58,7 @@ from tenfold.chaos.selftest.history import (
     make_header,
     merge_worker_histories,
 )
-from tenfold.chaos.selftest.progress import Notice
+from tenfold.chaos.selftest.progress import Setup
 from tenfold.chaos.selftest.recovery.limits import use_small_limits
 from tenfold.chaos.selftest.recovery.monitor import RecoveryMonitor
 from tenfold.chaos.selftest.recovery.node_logs import NodeLogs
@@ -90,15 +92,23 @@ class Outcome(NamedTuple):
 async def run(options: Options, directory: Path, progress: Progress) -> Outcome:
     """Run an experiment on a new cluster in `directory`, and write its results there.
 
-    The nodes' data is deleted if the verdict is ok and the cluster healed. Raises TenfoldError if it cannot start.
+    The nodes' data is deleted if the verdict is ok and the cluster healed, and is otherwise kept without its secrets.
+    Raises TenfoldError if the cluster cannot start.
     """
+    try:
+        return await _run_on_new_cluster(options, directory, progress)
+    finally:
+        remove_secrets(directory)
+
+
+async def _run_on_new_cluster(options: Options, directory: Path, progress: Progress) -> Outcome:
     write_options(options, directory)
     size = f"{options.nodes} nodes, {options.shards} shards, {options.replicas} replicas"
-    progress(Notice(f"starting {size}; seed {options.seed}"))
+    progress(Setup(f"starting {size}; seed {options.seed}"))
     progress(starting_phase(options))
     recovery_error = ""
     timeline = ClusterTimeline()
-    cluster_directory = directory / "cluster"
+    cluster_directory = directory / CLUSTER_DIRECTORY
     cluster = LocalCluster(
         options.nodes,
         options.replicas,
@@ -139,7 +149,7 @@ async def run_on(cluster: ClusterHandle, options: Options, directory: Path, prog
     raised for that.
     """
     write_options(options, directory)
-    progress(Notice(f"using the {options.nodes} nodes of the cluster {cluster.location}; seed {options.seed}"))
+    progress(Setup(f"using the {options.nodes} nodes of the cluster {cluster.location}; seed {options.seed}"))
     progress(starting_phase(options))
     recovery_error = ""
     timeline = ClusterTimeline()
@@ -204,7 +214,7 @@ class _Experiment:
         header = await self._make_header()
         fault_names = ", ".join(dict.fromkeys(map(standard_fault_name, self._options.all_faults))) or "none"
         workload_names = ", ".join(map(shown_workload_name, self._options.workloads))
-        self._progress(Notice(f"workload: {workload_names}; faults: {fault_names}"))
+        self._progress(Setup(f"workload: {workload_names}; faults: {fault_names}"))
         try:
             async with AsyncExitStack() as stack:
                 if self._clocks is not None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from itertools import chain, islice
 
@@ -10,9 +11,11 @@ from tenfold.chaos.selftest.checkers.guarantees import Assessment, GuaranteeResu
 from tenfold.chaos.selftest.checkers.result import one_line
 from tenfold.chaos.selftest.overlaps import WITHDRAWN
 from tenfold.chaos.selftest.report.services import count_results, group_by_service
+from tenfold.cluster.grouping import group_by_key
 
 COLUMNS = ("guarantee", "result", "evidence")
 EVIDENCE_CHARACTERS_MAX = 200
+OTHER_FINDINGS = re.compile(r" \(and [\d,]+ more\)$")
 TONES = {"held": "good", "violated": "bad", "undecided": "warning", "not exercised": "muted"}
 
 
@@ -30,21 +33,35 @@ def guarantee_lines(assessments: Sequence[Assessment]) -> list[str]:
     return align_columns([COLUMNS, *guarantee_rows(assessments)])
 
 
-def guarantee_lines_by_service(assessments: Sequence[Assessment], *, verbose: bool = False) -> list[str]:
-    """Return the table for a terminal, with each service's rows indented below its name.
-
-    Unless `verbose`, the rows that are undecided only because of a violation share a line, so that they do not bury it.
-    """
+def guarantee_lines_by_service(assessments: Sequence[Assessment]) -> list[str]:
+    """Return the table for a terminal, with each service's rows indented below its name."""
     groups = group_by_service(assessments)
-    folded = set() if verbose else {row.name for row in assessments if row.evidence.startswith(WITHDRAWN)}
-    cells = {name: guarantee_rows([row for row in rows if row.name not in folded]) for name, rows in groups.items()}
-    aligned = iter(align_columns([COLUMNS, *chain.from_iterable(cells.values())]))
+    aligned = iter(align_columns([COLUMNS, *chain.from_iterable(map(guarantee_rows, groups.values()))]))
     lines = [f"  {next(aligned)}"]
     for service, rows in groups.items():
-        lines += [f"{_title(service, rows)}:", *(f"  {line}" for line in islice(aligned, len(cells[service])))]
-        if names := [row.name for row in rows if row.name in folded]:
-            lines.append(f"  undecided, because a violation may break them too: {', '.join(names)}")
+        lines += [f"{_title(service, rows)}:", *(f"  {line}" for line in islice(aligned, len(rows)))]
     return lines
+
+
+def is_open_or_violated(row: Assessment) -> bool:
+    return row.result in (GuaranteeResult.UNDECIDED, GuaranteeResult.VIOLATED)
+
+
+def undecided_lines(assessments: Sequence[Assessment], stated: Sequence[str] = ()) -> list[str]:
+    """Return lines that name the undecided guarantees. Those with the same evidence share a line.
+
+    Evidence is left out if it repeats one of the findings that are `stated` elsewhere.
+    """
+
+    def explain(evidence: str) -> str:
+        if evidence.startswith(WITHDRAWN):
+            return " beside the violation"
+        is_stated = any(OTHER_FINDINGS.sub("", evidence) in finding for finding in stated)
+        return "" if is_stated else f"; {shorten(one_line(evidence), EVIDENCE_CHARACTERS_MAX)}"
+
+    undecided = (row for row in assessments if row.result is GuaranteeResult.UNDECIDED)
+    names_by_reason = group_by_key((explain(row.evidence), row.name) for row in undecided)
+    return [f"{', '.join(names)}: undecided{reason}" for reason, names in names_by_reason.items()]
 
 
 def align_columns(rows: Sequence[Sequence[str]]) -> list[str]:

@@ -1,4 +1,4 @@
-"""Sums up a run by service, for the end of the terminal's output and the top of the page.
+"""Sums up a run by service, for the terminal and the top of the page.
 
 A guarantee belongs to the service with which its name begins. The workloads of a core service's protocols, such as
 `redis` and `s3`, count towards that service. Any other workload is a service of its own.
@@ -7,7 +7,7 @@ A guarantee belongs to the service with which its name begins. The workloads of 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from tenfold.chaos.base.verdicts import Verdict, worst_verdict
@@ -18,8 +18,10 @@ from tenfold.chaos.selftest.checkers.guarantees import (
     GuaranteeResult,
 )
 from tenfold.chaos.selftest.checkers.result import CheckResult, Result, describe_writes
+from tenfold.chaos.selftest.service import CORE_SERVICES
 from tenfold.chaos.selftest.service import service_of as core_service_of
 from tenfold.chaos.selftest.verdict import combine_results
+from tenfold.cluster.formats.counts import join_names
 
 CLUSTER = "cluster"
 WORKLOAD_FILE = "workload"
@@ -63,13 +65,30 @@ def service_rows(check: CheckResult) -> Iterator[ServiceRow]:
         yield ServiceRow(service, verdict, blame + count_results(rows), _describe_writes(results, verdict))
 
 
+def fold_passed_services(rows: Sequence[ServiceRow]) -> Sequence[ServiceRow]:
+    """Replace the rows that are ok with a single one, if there are more than those of the core and the cluster."""
+    passed = [row.service for row in rows if row.result == Verdict.OK]
+    if len(passed) <= len(CORE_SERVICES) + 1:
+        return rows
+    others = [row for row in rows if row.result != Verdict.OK]
+    return [*others, ServiceRow(f"{len(passed)} services", Verdict.OK, "", "")]
+
+
+def describe_partial_scope(assessments: Iterable[Assessment]) -> str:
+    """Return a clause that names the core services of a run that checks only some of them, and otherwise ""."""
+    groups = group_by_service(assessments)
+    checked = [service for service in CORE_SERVICES if service in groups]
+    is_partial = 0 < len(checked) < len(CORE_SERVICES)
+    return f"of the six core services, the run checked only {join_names(checked)}" if is_partial else ""
+
+
 def _describe_writes(workloads: dict[str, Result], verdict: str) -> str:
     """Beside a violation, `0 lost` would mislead: a record that a reader has skipped, for example, is not counted."""
     if not workloads:
         return ""
     result = combine_results(workloads)
     if verdict == Verdict.VIOLATION and not result.acknowledged_lost:
-        return f"{result.acknowledged} acknowledged; see the violation below"
+        return f"{result.acknowledged} acknowledged; see the violation"
     return describe_writes(result, " acknowledged")
 
 

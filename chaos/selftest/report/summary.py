@@ -7,7 +7,7 @@ and reasons to have low confidence in the verdict.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from operator import itemgetter
 from pathlib import Path
 
@@ -33,15 +33,22 @@ from tenfold.chaos.selftest.report.cases import by_turns
 from tenfold.chaos.selftest.report.guarantee_table import (
     COLUMNS,
     align_columns,
+    guarantee_lines,
     guarantee_lines_by_service,
     guarantee_rows,
+    is_open_or_violated,
+    undecided_lines,
 )
 from tenfold.chaos.selftest.report.lock_waits import lock_wait_lines, lock_waits_markdown
 from tenfold.chaos.selftest.report.node_faults import count_faults
 from tenfold.chaos.selftest.report.services import (
     SERVICE_COLUMNS,
+    WORKLOAD_FILE,
     describe_lock_expiry,
+    describe_partial_scope,
+    fold_passed_services,
     is_of_workload_file,
+    service_of,
     service_rows,
 )
 from tenfold.chaos.selftest.report.timeline_table import timeline_lines, timeline_markdown
@@ -56,49 +63,80 @@ from tenfold.cluster.renamed import standard_fault_name
 # How many findings of each category are shown.
 SUMMARY_FINDINGS_MAX = 10
 REPORT_FINDINGS_MAX = 50
-SCREEN_LINES = 37
-"""With the errors that follow it on stderr, the last screen has at most 40 lines."""
-SCREEN_FINDINGS_MAX = 6
-SCREEN_FIGURES = ("longest outage", "skipped", "replay")
+SCREEN_LINES = 30
+"""With the ten lines of progress before it, a run that passes prints at most 40 lines."""
+SCREEN_FINDINGS_MAX = 3
+EXPLANATION_LINES_MAX = 34
+SCREEN_FIGURES = ("longest outage", "skipped")
+REPLAY = "replay"
+SHORTENED_LINES_MIN = 3
+"""A table that is shortened keeps its heading and its first row, and counts the rest."""
 
 
 def format_summary(check: CheckResult, report_path: Path | None = None, *, verbose: bool = False) -> str:
-    """Return the text for the terminal: the details, and then one screen that ends with the verdict and the page.
+    """Return the text for the terminal: one screen that begins with the verdict, and ends with the path of the page.
 
-    `report_path` is the Markdown report, beside which the HTML report lies. It is None if no reports were written.
+    With `verbose`, every guarantee, counter and story comes before that screen. `report_path` is the Markdown report,
+    beside which the HTML report lies. It is None if no reports were written.
     """
-    files = [("history", check.result.history), *([("report", str(report_path))] if report_path else [])]
-    ending = [f"verdict: {check.result.verdict} ({_explain_verdict(check)})"]
+    opening = [f"verdict: {check.result.verdict} ({_explain_verdict(check)})", ""]
+    files = [*(figure for figure in check.figures if figure[0] == REPLAY), ("history", check.result.history)]
+    ending = [f"  {line}" for line in _figure_lines(files)]
     if report_path is not None:
         ending.append(f"report with charts: {report_path.with_name(HTML_REPORT)}")
-    lines = [*guarantee_lines_by_service(check.guarantees, verbose=verbose), "", *timeline_lines(check.timeline)]
-    if is_of_workload_file(check):  # Its few figures are the user's own, and its story has the faults.
-        findings = [check.explanation, *story_lines(check), *_finding_lines(check, SUMMARY_FINDINGS_MAX)]
-        lines += _paragraphs(_figure_lines([*check.figures, *files]), filter(None, findings))
+    if is_of_workload_file(check):
+        body = _workload_file_screen(check)
     else:
-        figures = _screen_figures(check)
-        counters = [(label, value) for label, value in check.figures if verbose and label not in figures]
-        violations = _first_findings("", _violations_by_turns(check), SUMMARY_FINDINGS_MAX)
-        lines += _paragraphs(*_stories(check, whole_programs=verbose), violations, _figure_lines([*counters, *files]))
-        lines += _last_screen(check, figures, SCREEN_LINES - len(ending))
-    return "\n".join([*lines, *ending])
+        body = _screen(check, SCREEN_LINES - len(opening) - len(ending))
+    return "\n".join([*(_details(check) if verbose else ()), *opening, *body, *ending])
 
 
-def _last_screen(check: CheckResult, figures: Mapping[str, object], lines_max: int) -> list[str]:
-    """Return the services, the totals and the findings. Violations come last, so that nothing pushes them away."""
+def _details(check: CheckResult) -> list[str]:
+    """Return what only `--verbose` and the reports show."""
+    shown = {*_screen_figures(check), REPLAY}
+    counters = _figure_lines(figure for figure in check.figures if figure[0] not in shown)
+    stories = _stories(check, whole_programs=True)
+    findings = _finding_lines(check, SUMMARY_FINDINGS_MAX)
+    tables = [*guarantee_lines_by_service(check.guarantees), "", *timeline_lines(check.timeline)]
+    return [*tables, *_paragraphs(*stories, findings, counters)]
+
+
+def _workload_file_screen(check: CheckResult) -> list[str]:
+    """Its few guarantees and figures are the user's own, and its story has the faults."""
+    findings = [check.explanation, *story_lines(check), *_finding_lines(check, SCREEN_FINDINGS_MAX)]
+    figures = _figure_lines(figure for figure in check.figures if figure[0] != REPLAY)
+    rows = [row for row in check.guarantees if service_of(row.name) == WORKLOAD_FILE or is_open_or_violated(row)]
+    timeline = _shorten(_timeline(check), SUMMARY_FINDINGS_MAX)
+    return _paragraphs(filter(None, findings), figures, guarantee_lines(rows), timeline)
+
+
+def _screen(check: CheckResult, lines_max: int) -> list[str]:
+    """Return the totals, the violations, the other findings and the tables. The tables are shortened to fit."""
     limit = 1 if check.violations else SCREEN_FINDINGS_MAX
+    totals = map(one_line, filter(None, [*_figure_lines(_screen_figures(check).items()), check.explanation]))
     remarks = [
-        *_first_findings(f"{check.low_confidence_label}: ", check.shown_low_confidence_reasons, limit),
         *_first_findings("undecided: ", check.undecided, limit),
-        *([check.explanation] if check.explanation else []),
+        *undecided_lines(check.guarantees, check.undecided),
+        *_first_findings(f"{check.low_confidence_label}: ", check.shown_low_confidence_reasons, limit),
     ]
-    services = align_columns([SERVICE_COLUMNS, *service_rows(check)])
-    waits = lock_wait_lines(check)
-    lines = _paragraphs(services, waits, map(one_line, [*_figure_lines(figures.items()), *remarks]))
+    above, below = _paragraphs(totals), _paragraphs(map(one_line, remarks))
+    services = align_columns([SERVICE_COLUMNS, *fold_passed_services([*service_rows(check)])])
+    below += _paragraphs(lock_wait_lines(check))
+    room = lines_max - len(above) - len(below) - len(_paragraphs(services)) - 1
+    below += _paragraphs(_shorten(_timeline(check), room), services)
     explanations = explain_violations(check)
     # If many services have a violation, their explanations push the rest off the screen.
-    free_lines = max(min(count_wanted_lines(explanations), lines_max - 1), lines_max - len(lines) - 1)
-    return [*lines, *_paragraphs(explanation_lines(explanations, free_lines))]
+    free_lines = max(min(count_wanted_lines(explanations), EXPLANATION_LINES_MAX), lines_max - len(above + below) - 1)
+    return [*above, *_paragraphs(explanation_lines(explanations, free_lines)), *below]
+
+
+def _timeline(check: CheckResult) -> list[str]:
+    return [line.removeprefix("  ") for line in timeline_lines(check.timeline, limit=len(check.timeline)) if line]
+
+
+def _shorten(table: Sequence[str], lines_max: int) -> Sequence[str]:
+    kept = max(lines_max, SHORTENED_LINES_MIN) - 1
+    return table if len(table) <= kept + 1 else [*table[:kept], f"  and {len(table) - kept} more"]
 
 
 def _screen_figures(check: CheckResult) -> dict[str, object]:
@@ -134,12 +172,14 @@ def write_report(path: Path, history: History, check: CheckResult, progress: Pro
 
 
 def _explain_verdict(check: CheckResult) -> str:
-    """Return a clause that says what the verdict means."""
+    """Return clauses that say what the verdict means, and to which services it applies."""
     if check.result.verdict is Verdict.OK:
-        return check.promise
-    if check.result.verdict is Verdict.VIOLATION:
-        return "the history shows that a guarantee was broken"
-    return "no violation was found, but the run is inconclusive"
+        meaning = check.promise
+    elif check.result.verdict is Verdict.VIOLATION:
+        meaning = "the history shows that a guarantee was broken"
+    else:
+        meaning = "no violation was found, but the run is inconclusive"
+    return "; ".join(filter(None, [meaning, describe_partial_scope(check.guarantees)]))
 
 
 def story_lines(check: CheckResult) -> list[str]:

@@ -15,17 +15,19 @@ COLUMNS = ("at", "for", "fault", "note")
 TERMINAL_FAULTS_MAX = 20
 
 
-def timeline_lines(faults: Sequence[TimedFault], heading: str = "timeline") -> Iterator[str]:
+def timeline_lines(
+    faults: Sequence[TimedFault], heading: str = "timeline", limit: int = TERMINAL_FAULTS_MAX
+) -> Iterator[str]:
     """Yield the lines for a terminal, ending with an empty one, or nothing if there is no fault."""
     if not faults:
         return
     yield f"  {heading}"
-    for fault in faults[:TERMINAL_FAULTS_MAX]:
+    for fault in faults[:limit]:
         length = f" for {_length(fault)}" if fault.nodes and _length(fault) else ""
         remark = f": {_remark(fault)}" if _remark(fault) else ""
         yield "    " + one_line(f"{_label(fault)} at {fault.start_s:.1f} s{length}{remark}")
-    if len(faults) > TERMINAL_FAULTS_MAX:
-        yield f"    and {len(faults) - TERMINAL_FAULTS_MAX} more"
+    if len(faults) > limit:
+        yield f"    and {len(faults) - limit} more"
     yield ""
 
 

@@ -180,7 +180,7 @@ def _describe_surroundings(case: Case) -> str:
     ]
     if changes := case.leader_changes:
         texts = [
-            f"shard {change.shard} from {change.former} to {change.leader} at {shown_s(change.time_ns):.1f} s"
+            f"shard {change.shard} {_describe_change(change.former, change.leader)} at {shown_s(change.time_ns):.1f} s"
             for change in changes[-LEADER_CHANGES_MAX:]
         ]
         earlier = [format_count(len(changes) - len(texts), "earlier one")] if len(changes) > len(texts) else []
@@ -190,6 +190,10 @@ def _describe_surroundings(case: Case) -> str:
             f"Recoveries of replicas: {'; '.join(map(_describe_recovery, case.recoveries[-RECOVERIES_MAX:]))}."
         )
     return " ".join(sentences)
+
+
+def _describe_change(former: str, leader: str) -> str:
+    return f"elected {leader} again" if former == leader else f"from {former} to {leader}"
 
 
 def _describe_recovery(event: Event) -> str:

@@ -55,7 +55,7 @@ MINUTES_MIN = 0.05
 MINUTES_MAX = 600.0
 SEEDS_MAX = 1_000_000
 JOBS_MAX = 64
-OPTIONS_ALLOWED_WITH_CASE = frozenset({"case", "jobs", "json", "page", "out", "fail_fast"})
+OPTIONS_ALLOWED_WITH_CASE = frozenset({"case", "jobs", "json", "page", "out", "fail_fast", "verbose"})
 """The options that do not affect the run itself."""
 OPTIONS_OF_CLUSTER = ("nodes", "shards", "replicas", "zones", "zone_rtt", "leaders", "election_timeout", "bug")
 """A light seed could not honour these."""
@@ -157,13 +157,16 @@ def run(
     fail_fast: Annotated[
         bool, typer.Option("--fail-fast", help="Stop at the first seed that fails. A workload file always does.")
     ] = False,
+    verbose: Annotated[
+        bool, typer.Option("--verbose", help="Also print every seed, every guarantee and the steps of shrinking.")
+    ] = False,
 ) -> int:
     """Simulate a cluster under faults, and check its invariants or your own workload file.
 
     The simulation runs in one process and in simulated time. The same seed always gives the same run.
 
     The workload of a core service is followed by its scenarios and generated sequences. The command prints the
-    guarantees of each workload.
+    verdict, and the guarantees that are violated or undecided.
 
     With a workload file, the command stops at the first failing seed, shrinks it, and prints how to replay it. Without
     --seed, --seeds, --for or --page, it searches for about a minute, with faults that outlast the file's timeouts.
@@ -197,6 +200,7 @@ def run(
             run_report = RunReport(quiet=bool(budget), requested_faults=fault_names(faults))
         else:
             to_run, run_report = _plan_experiment(context, file, settings)
+    run_report.is_verbose = verbose
     budget_s = parse_duration(budget, "for") if budget else None
     fields, lines = _run_cases(_until_budget_is_spent(to_run, budget_s), jobs, run_report, page, out, fail_fast)
     return _report(output, run_report, fields | ({"page": str(page)} if page else {}), lines)
@@ -205,11 +209,10 @@ def run(
 def _report(output: Output, run_report: RunReport, fields: dict[str, object], lines: list[str]) -> int:
     """Print and save the result, with further `fields` for `--json` and `lines` of text. Return the exit code."""
     document = run_report.document() | fields
-    text = "\n".join([run_report.final_text(), *(["", *lines] if lines else [])])
     if run_report.out is not None:
         document["out"] = str(run_report.out.path)
-        run_report.out.finish(document, text)
-    output.report(document, text)
+        run_report.out.finish(document, run_report.final_text(lines, verbose=True))
+    output.report(document, run_report.final_text(lines, verbose=run_report.is_verbose))
     if run_report.worst_verdict() == Verdict.UNKNOWN:  # A failure ends a run before its later faults.
         for doubt in run_report.doubts():
             note(f"error: {doubt}")

@@ -21,6 +21,8 @@ from tenfold.chaos.selftest.sim.run import REPLICATION_FACTOR, Options, SeedResu
 from tenfold.cluster.faults.commands import SIMULATE
 from tenfold.cluster.renamed import standard_fault_name
 
+TIMELINE_FAULTS_MAX = 8
+
 
 def read_file(path: Path, replicas: int | None = None) -> ExperimentFile:
     """Read an experiment file. Raises InvalidArgument for anything in it that the simulator cannot do."""
@@ -72,11 +74,11 @@ class ExperimentReport(RunReport):
         tables = {"timeline": self._shown_seed().timeline}
         return {**super().document(), **msgspec.to_builtins(tables)}
 
-    def final_text(self) -> str:
+    def _remarks(self, *, verbose: bool) -> list[list[str]]:
         shown = self._shown_seed()
-        return "\n".join(
-            [*self._table(), "", *timeline_lines(shown.timeline, f"timeline of seed {shown.seed}"), self.summary()]
-        )
+        limit = len(shown.timeline) if verbose else TIMELINE_FAULTS_MAX
+        timeline = timeline_lines(shown.timeline, f"timeline of seed {shown.seed}", limit)
+        return [*super()._remarks(verbose=verbose), list(filter(None, timeline))]
 
     def _shown_seed(self) -> SeedResult:
         """Return the first seed that failed, or else the first."""

@@ -1,4 +1,4 @@
-"""The output of `tenfold sim run`: progress, the details of each failing seed, and the overall verdict.
+"""The output of `tenfold sim run`: progress, the details of each failing seed, and then the verdict with its findings.
 
 A seed is one simulated run, named after the random seed that determines it. A case holds the options of such a run and,
 if it was saved to a file, the outcome that it is expected to have. The transcript is the log of a run's events, and
@@ -7,6 +7,7 @@ the trace hash is a digest of the run, which is equal only if two runs behaved i
 
 from __future__ import annotations
 
+import sys
 import time
 from collections import Counter
 from collections.abc import Sequence
@@ -15,10 +16,12 @@ import msgspec
 
 from tenfold.chaos.base.verdicts import Verdict, worst_verdict
 from tenfold.chaos.selftest.checkers.guarantees import MOST_TELLING_FIRST, Assessment, GuaranteeResult
-from tenfold.chaos.selftest.report.guarantee_table import guarantee_lines
+from tenfold.chaos.selftest.report.guarantee_table import guarantee_lines, is_open_or_violated
+from tenfold.chaos.selftest.report.services import WORKLOAD_FILE, count_results, service_of
 from tenfold.chaos.selftest.sim.case import Case, ExpectedOutcome, JsonObject, reproduce_command
 from tenfold.chaos.selftest.sim.commands.results import ResultDirectory
 from tenfold.chaos.selftest.sim.faults.schedule import expand_groups
+from tenfold.chaos.selftest.sim.guarantees import ENDED_EARLY
 from tenfold.chaos.selftest.sim.run import SeedResult
 from tenfold.chaos.selftest.workloads.registry import is_workload_file
 from tenfold.chaos.selftest.workloads.user.checker import ASSERTIONS, LINEARIZABLE
@@ -32,6 +35,8 @@ TAIL_LINES = 60
 REASON_LINES = 60
 """How many of the first lines of its reasons are printed for a failing seed."""
 SUMMARY_INTERVAL_S = 60.0
+PASSING_SEED_LINES_MAX = 10
+"""Without `--verbose`, later seeds that pass are only summarised."""
 
 SEED_FIELDS = (
     "seed",
@@ -58,7 +63,7 @@ EXIT_CODES = {
 class RunReport:
     """Collects and prints the results of seeds.
 
-    `case_file` is the file being replayed, if any. With `quiet`, passing seeds are only summarised once a minute.
+    `case_file` is the file being replayed, if any. With `quiet`, passing seeds are only summarised at intervals.
     `requested_faults` are the kinds of faults, and the groups of kinds, that `--faults` names.
     """
 
@@ -70,6 +75,7 @@ class RunReport:
         self.evidence: Evidence | None = None
         """The sum over the seeds of a workload file."""
         self.out: ResultDirectory | None = None
+        self.is_verbose = False
         self.has_stopped = False
         """Whether the command has ended at a failing seed, so that later faults had no chance to run."""
         self._case_file = case_file
@@ -93,17 +99,23 @@ class RunReport:
             _print_deviation(case.expected, result)
 
     def _print_progress(self, result: SeedResult) -> None:
-        """Print one line for the seed. In quiet mode, a passing seed prints only the summary, and only if it is due."""
-        if not self._quiet or not _has_found_nothing(result):
+        """Print one line for the seed. A passing one may print only the summary, and only if that is due."""
+        is_quiet = self._quiet or (len(self.results) > PASSING_SEED_LINES_MAX and not self.is_verbose)
+        if not is_quiet or not _has_found_nothing(result):
             note(
                 f"seed {result.seed}: {result.verdict}, {result.operations} operations, "
                 f"{format_count(result.faults, 'fault')}, {result.virtual_s:.0f} virtual s in {result.wall_s:.1f} s"
             )
-        elif time.monotonic() - self._last_summary >= self.summary_interval_s:
+        elif time.monotonic() - self._last_summary >= self._next_interval_s():
             self._last_summary = time.monotonic()
             elapsed_s = self._last_summary - self._started
             elapsed = f"{elapsed_s:.0f} s" if self.summary_interval_s < 60 else f"{elapsed_s / 60:.0f} min"
             note(f"{elapsed}: {self.summary()}")
+
+    def _next_interval_s(self) -> float:
+        """In a file or a pipe the intervals double, so that a long run stays short."""
+        is_steady = self.is_verbose or sys.stderr.isatty()
+        return max(self.summary_interval_s, 0.0 if is_steady else self._last_summary - self._started)
 
     def _print_failure(self, case: Case, result: SeedResult) -> None:
         """Print the end of the transcript, the reasons, and the command that repeats the run."""
@@ -184,22 +196,34 @@ class RunReport:
         """Return the exit code of the worst verdict."""
         return int(EXIT_CODES[self.worst_verdict()])
 
-    def final_text(self) -> str:
-        return "\n".join([*self._table(), *self._describe_work(), "", self.summary()])
+    def final_text(self, findings: Sequence[str] = (), *, verbose: bool = False) -> str:
+        """Return the verdict, the guarantees, what the seeds have tried, and then `findings`, which tell a failure."""
+        paragraphs = [[self.summary()], self._table(verbose=verbose), *self._remarks(verbose=verbose), findings]
+        return "\n\n".join("\n".join(lines) for lines in paragraphs if lines)
 
-    def _describe_work(self) -> list[str]:
-        if self.evidence is None or self.has_stopped:
+    def _table(self, *, verbose: bool) -> list[str]:
+        """Return the guarantees. Unless `verbose`, those of Tenfold are only counted if they raise no question."""
+        rows = self._guarantees()
+        shown = [row for row in rows if verbose or service_of(row.name) == WORKLOAD_FILE or self._raises_question(row)]
+        lines = guarantee_lines(shown) if shown else []
+        if others := [row for row in rows if row not in shown]:
+            label = "other guarantees" if shown else "guarantees"
+            lines.append(f"{label}: {count_results(others)}; --verbose lists them")
+        return [f"  {line}" for line in lines]
+
+    def _raises_question(self, row: Assessment) -> bool:
+        """A failure leaves many guarantees undecided only because it ends the run."""
+        return is_open_or_violated(row) and not row.evidence.endswith(ENDED_EARLY)
+
+    def _remarks(self, *, verbose: bool) -> list[list[str]]:
+        """Return the paragraphs below the guarantees."""
+        if self.evidence is None:
             return []
-        return ["", *(f"tried: {line}" for line in self.evidence.describe_work())]
-
-    def _table(self) -> list[str]:
-        """Return the guarantees, with the warnings below them."""
-        table = [f"  {line}" for line in guarantee_lines(self._guarantees())]
-        if self.evidence is not None and self.evidence.own_packages:
+        notes = [f"warning: {warning}" for warning in self.warnings()]
+        if self.evidence.own_packages:
             own, shared = ", ".join(sorted(self.evidence.own_packages)), ", ".join(sorted(self.evidence.shared_modules))
-            table += ["", f"each client had its own copy of: {own}" + (f", but not of {shared}" if shared else "")]
-        warnings = [f"warning: {warning}" for warning in self.warnings()]
-        return [*table, "", *warnings] if warnings else table
+            notes.insert(0, f"each client had its own copy of: {own}" + (f", but not of {shared}" if shared else ""))
+        return [notes, [] if self.has_stopped else [f"tried: {line}" for line in self.evidence.describe_work()]]
 
     def _guarantees(self) -> list[Assessment]:
         """Return each guarantee with the evidence of the first seed that decides its result.
@@ -214,6 +238,8 @@ class RunReport:
                 labelled = msgspec.structs.replace(row, evidence=prefix + row.evidence)
                 if is_conclusive and row.result is GuaranteeResult.UNDECIDED and _has_found_nothing(result):
                     labelled = msgspec.structs.replace(labelled, result=GuaranteeResult.NOT_EXERCISED)
+                elif self.has_stopped and row.result is GuaranteeResult.NOT_EXERCISED:  # Its advice would mislead.
+                    labelled = msgspec.structs.replace(labelled, evidence=ENDED_EARLY)
                 candidates = (deciding.get(row.name, labelled), labelled)
                 deciding[row.name] = min(candidates, key=lambda row: MOST_TELLING_FIRST.index(row.result))
         if self.evidence is None or len(self.results) == 1:

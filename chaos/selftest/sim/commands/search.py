@@ -75,10 +75,9 @@ class SearchReport(RunReport):
         }
         return {**super().document(), "trace_hash": self.results[-1].trace_hash, "coverage": coverage}
 
-    def _table(self) -> list[str]:
-        if self.has_stopped:
-            return super()._table()
-        return [*super()._table(), "", *self._describe_covered(), *self._describe_gaps()]
+    def _remarks(self, *, verbose: bool) -> list[list[str]]:
+        coverage = [] if self.has_stopped else [*self._describe_covered(), *self._describe_gaps()]
+        return [*super()._remarks(verbose=verbose), coverage]
 
     def _describe_covered(self) -> Iterator[str]:
         full = format_count(len(self.results) - self._light_seeds, "full seed")

@@ -75,7 +75,7 @@ def run_seeds(to_run: Iterator[Case], jobs: int, report: RunReport, page: Path |
         return Finding({}, [*_state_reason(result), f"reproduce with: {report.command_for(case)}"])
     if report.is_replay:
         return Finding({}, _explain(case, result))
-    return _shrink_and_save(case, result, directory_for(case, report))
+    return _shrink_and_save(case, result, directory_for(case, report), verbose=report.is_verbose)
 
 
 def _is_failure(result: SeedResult) -> bool:
@@ -83,7 +83,7 @@ def _is_failure(result: SeedResult) -> bool:
     return result.failure_kind is not None or result.verdict not in (Verdict.OK, Verdict.UNKNOWN)
 
 
-def _shrink_and_save(case: Case, result: SeedResult, directory: Path) -> Finding:
+def _shrink_and_save(case: Case, result: SeedResult, directory: Path, *, verbose: bool) -> Finding:
     """Shrinking can take minutes, so the failure is first reported and saved as it was found."""
     for line in _state_reason(result):
         note(f"seed {result.seed} before shrinking: {line}")
@@ -98,10 +98,10 @@ def _shrink_and_save(case: Case, result: SeedResult, directory: Path) -> Finding
             note(f"warning: seed {result.seed} failed, but {DOES_NOT_REPEAT}")
             return Finding({**saved.fields, "repeats": False}, [*_explain(case, result), *saved.lines])
         note(f"seed {result.seed} repeats in a new process; shrinking it in at most {SHRINK_TRIES} runs")
-        shrinker = Shrinker(case, lambda line: note(f"  {line}"), SHRINK_TRIES, worker.run)
+        shrinker = Shrinker(case, lambda line: note(f"  {line}") if verbose else None, SHRINK_TRIES, worker.run)
         shrunk = shrinker.run()
     saved = _save(shrunk, shrinker.result, directory)
-    label = f"The table above is of the original run, with {_describe_size(case, result)}. After shrinking:"
+    label = f"The original run had {_describe_size(case, result)}. After shrinking:"
     return Finding({**saved.fields, "repeats": True}, [label, *_explain(shrunk, shrinker.result), *saved.lines])
 
 

@@ -1,4 +1,4 @@
-"""The last 40 lines of a run say what was lost, and after which fault."""
+"""The one screen of a run begins with its verdict, and says what was lost, and after which fault."""
 
 import re
 from dataclasses import replace
@@ -13,13 +13,14 @@ from tenfold.chaos.selftest.checkers.disturbances import Disturbances
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, GuaranteeResult
 from tenfold.chaos.selftest.checkers.result import Witness
+from tenfold.chaos.selftest.checkers.timeline import TimedFault
 from tenfold.chaos.selftest.history import CLUSTER, INTERRUPTED, NEMESIS, Event
 from tenfold.chaos.selftest.overlaps import withdraw_overlapping
 from tenfold.chaos.selftest.report.cases import find_case
 from tenfold.chaos.selftest.report.experiment_page import write_experiment_report
-from tenfold.chaos.selftest.report.guarantee_table import guarantee_lines_by_service
+from tenfold.chaos.selftest.report.guarantee_table import undecided_lines
 from tenfold.chaos.selftest.report.node_faults import count_faults, describe_preceding_faults
-from tenfold.chaos.selftest.report.summary import format_summary
+from tenfold.chaos.selftest.report.summary import SCREEN_LINES, format_summary
 from tenfold.chaos.selftest.report.violations import explain_violations
 from tenfold.chaos.selftest.verdict import check_history, claiming_only_exercised
 from tests.chaos.base.report.reports import ReportReader, register_history, step
@@ -28,6 +29,7 @@ SECOND = 10**9
 KEPT = "0-1 put a 1 | 8-9 get a 1 final"
 LOST = "0-1 put a 1 | 2-3 put b 2 | 8-9 get a 1 final"
 SERVICES = ("kv", "lock", "queue", "stream", "blob", "cache")
+CORE = (*SERVICES[:-1], "redis")
 
 
 def history_of(story, workloads=("kv",)):
@@ -44,20 +46,33 @@ def check_of(story, workloads=("kv",)):
 
 
 def last_screen(check):
-    """Two of the 40 lines are left for errors on stderr."""
-    return "\n".join(format_summary(check, Path("out/report.md")).splitlines()[-38:])
+    return format_summary(check, Path("out/report.md"))
 
 
-def test_a_run_ends_with_its_services_its_verdict_and_its_page():
+def test_a_run_begins_with_its_verdict_and_ends_with_its_page():
     screen = last_screen(check_of(KEPT))
     assert re.search(r"\n  kv +ok .* 1 acknowledged, 0 lost\n  cluster +not exercised", screen)
-    assert re.search(r"\nverdict: ok .*\nreport with charts: out/report.html$", screen)
+    assert screen.startswith("verdict: ok") and screen.endswith("\nreport with charts: out/report.html")
+
+
+@pytest.mark.parametrize(("workloads", "scope"), [(["kv"], "kv)"), (["kv", "redis"], "kv and cache)"), (CORE, "")])
+def test_the_verdict_line_says_if_only_some_core_services_were_checked(workloads, scope):
+    verdict = last_screen(check_of(KEPT, workloads)).splitlines()[0]
+    assert verdict.partition("; of the six core services, the run checked only ")[2] == scope
 
 
 @pytest.mark.parametrize("verbose", [False, True])
-def test_only_a_verbose_run_prints_the_counters(verbose):
+def test_only_a_verbose_run_prints_the_counters_and_the_guarantees_that_held(verbose):
     summary = format_summary(check_of(KEPT), verbose=verbose)
-    assert "kv-durable" in summary and ("keys checked" in summary) == verbose
+    assert ("kv-durable" in summary) == ("keys checked" in summary) == verbose
+
+
+@pytest.mark.parametrize("services", [SERVICES, [*SERVICES, *(f"extension{number}" for number in range(20))]])
+def test_a_run_that_passes_fits_the_screen_however_long_its_timeline_is(services):
+    held = [Assessment(f"{service}-{name}", GuaranteeResult.HELD, 1, "") for service in services for name in "abc"]
+    timeline = [TimedFault(0, "kill", "n1", ["n1"], second, second + 1, second) for second in range(100)]
+    check = replace(check_of(KEPT), guarantees=held, timeline=timeline, low_confidence_reasons=["few faults"] * 9)
+    assert len(last_screen(check).splitlines()) == SCREEN_LINES and "kill n1 at 0.0 s" in last_screen(check)
 
 
 def snapshot(node, shard, second):
@@ -144,10 +159,10 @@ def test_a_single_call_does_not_rule_out_later_faults():
     assert "Then came the kill of n1" in last_screen(check_of(KEPT).with_findings([witness], [], lost=0))
 
 
-def test_each_failed_sequence_is_printed_as_python():
+def test_a_failed_sequence_is_printed_as_python_and_on_request_all_of_them():
     witnesses = [Witness("differs", (), name, [f"await {name}()"], program=f"import {name}") for name in "ab"]
     check = check_of(KEPT).with_findings(witnesses, [], lost=0)
-    assert all(f"\n    await {name}()\n" in format_summary(check) for name in "ab")
+    assert "\n    await a()\n" in format_summary(check)
     assert "import b" in format_summary(check, verbose=True) and "import b" not in format_summary(check)
 
 
@@ -159,7 +174,7 @@ def test_every_service_gets_an_explanation_however_many_guarantees_fail():
         for service in SERVICES
         for number in range(20)
     ]
-    check = check_of(KEPT, [*SERVICES[:-1], "redis"]).with_findings(witnesses, ["a question"] * 50, lost=0)
+    check = check_of(KEPT, CORE).with_findings(witnesses, ["a question"] * 50, lost=0)
     screen = last_screen(check)
     for service in SERVICES:
         assert re.search(
@@ -170,13 +185,13 @@ def test_every_service_gets_an_explanation_however_many_guarantees_fail():
 
 def test_the_stories_of_one_bug_do_not_displace_that_of_another():
     def witness(guarantee, name):
-        return Witness("differs", (), name, [f"await {name}()"], guarantee=guarantee, program="pass")
+        return Witness("differs", (), name, [f"await {name}()"], guarantee=guarantee, program=f"await {name}()")
 
     witnesses = [
         *(witness("kv-fault-transparent", f"kv{number}") for number in range(12)),
         witness("lock-fair", "lock"),
     ]
-    details = format_summary(check_of(KEPT).with_findings(witnesses, [], lost=0)).partition("was violated")[0]
+    details = format_summary(check_of(KEPT).with_findings(witnesses, [], lost=0), verbose=True).partition("verdict")[0]
     assert details.index("await kv0()") < details.index("await lock()") < details.index("await kv1()")
 
 
@@ -218,8 +233,12 @@ def test_a_story_says_so_if_the_bug_showed_without_a_fault(cases, sentence):
 def test_rows_that_a_violation_has_left_undecided_share_a_line():
     held = [Assessment(f"kv-{name}", GuaranteeResult.HELD, 1, "") for name in ("retry-safe", "atomic")]
     rows = withdraw_overlapping([*held, Assessment("kv-fault-transparent", GuaranteeResult.VIOLATED, 1, "wrong")])
-    _, _, violated, undecided = guarantee_lines_by_service(rows)
-    assert "violated" in violated and undecided.endswith("kv-retry-safe, kv-atomic")
+    assert undecided_lines(rows) == ["kv-retry-safe, kv-atomic: undecided beside the violation"]
+
+
+def test_an_undecided_guarantee_is_named_even_if_the_run_passes():
+    doubt = Assessment("nodes-clean", GuaranteeResult.UNDECIDED, 1, "n1 logged a timeout")
+    assert "nodes-clean: undecided; n1 logged a timeout" in last_screen(replace(check_of(KEPT), guarantees=[doubt]))
 
 
 def test_the_verdict_counts_the_guarantees_that_the_table_of_services_counts():

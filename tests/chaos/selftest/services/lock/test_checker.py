@@ -62,7 +62,7 @@ def test_the_verdict(
     assert run_app(app, ["check", str(path)]) == code
     output = capsys.readouterr().out
     assert (
-        output.splitlines()[-1].startswith(f"verdict: {verdict}")
+        output.startswith(f"verdict: {verdict}")
         and expected_text in output
         and "clock: not possible on this machine" in output
     )

@@ -30,7 +30,9 @@ def find(tmp_path, monkeypatch):
         monkeypatch.setattr(workload_file, "Worker", lambda: nullcontext(SimpleNamespace(run=run_again)))
         path = write_workload(tmp_path, source, fixed=False)
         options = Options(1, 1.0, kinds=(), workload=str(path), nodes=3, shards=1, clients=2, assesses_guarantees=True)
-        return workload_file.run_seeds(iter([Case(options)]), 1, RunReport(), None)
+        report = RunReport()
+        report.is_verbose = True
+        return workload_file.run_seeds(iter([Case(options)]), 1, report, None)
 
     return run
 
@@ -46,7 +48,7 @@ def test_a_mistake_in_the_file_is_not_shrunk(find):
 
 def test_shrinking_shows_its_progress_and_labels_its_result(find, capsys):
     finding = find(FAILING)
-    assert finding.lines[0] == "The table above is of the original run, with 2 clients and 0 faults. After shrinking:"
+    assert finding.lines[0] == "The original run had 2 clients and 0 faults. After shrinking:"
     assert "seed 1 fails with 1 client and 0 faults" in finding.lines
     assert "1 client: fails the same way" in capsys.readouterr().err
 
