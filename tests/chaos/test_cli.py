@@ -55,7 +55,9 @@ def test_check_reports_the_verdict_and_its_reason(path, capsys, final, code, ver
     assert run_app(app, ["check", str(path)]) == code
     printed = capsys.readouterr().out
     assert printed.startswith(f"verdict: {verdict}")
-    assert ("lost: put by process 1 of v2" in printed and "key k:" in printed) is (verdict == "violation")
+    assert ("lost: put by process 1 of v2" in printed and "Key k is not linearizable" in printed) is (
+        verdict == "violation"
+    )
 
 
 def test_a_missing_or_truncated_history_is_refused(path, capsys):

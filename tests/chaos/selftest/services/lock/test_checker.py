@@ -61,11 +61,8 @@ def test_the_verdict(
         assert result["expiry_ms"] is None and result["fault_kinds"] == {"pause-holder": 1}
     assert run_app(app, ["check", str(path)]) == code
     output = capsys.readouterr().out
-    assert (
-        output.startswith(f"verdict: {verdict}")
-        and expected_text in output
-        and "clock: not possible on this machine" in output
-    )
+    assert output.startswith(f"verdict: {verdict}") and "clock: not possible on this machine" in output
+    assert run_app(app, ["check", str(path), "--verbose"]) == code and expected_text in capsys.readouterr().out
 
 
 @pytest.mark.long

@@ -68,7 +68,7 @@ def run_search(tmp_path, monkeypatch):
         return CliRunner().invoke(app, ["run", "--workload", str(path), *arguments], standalone_mode=False), planned
 
     monkeypatch.setattr(workload_file, "run_cases", run_cases)
-    monkeypatch.setattr(workload_file, "_shrink_and_save", lambda *_: workload_file.Finding({}, []))
+    monkeypatch.setattr(workload_file, "_shrink_and_save", lambda *_, **__: workload_file.Finding({}, []))
     return run
 
 
