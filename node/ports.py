@@ -15,6 +15,7 @@ from tenfold.cluster.tcp import Connect, connect_tcp
 from tenfold.node.faults.node_faults import NodeFaults
 from tenfold.node.metrics.events import RecentEvents
 from tenfold.node.metrics.requests import RequestCounters
+from tenfold.node.replication.admission import Admission
 from tenfold.node.replication.slices import TimeSlices
 
 
@@ -77,6 +78,10 @@ class Ports:
     recent_events: RecentEvents = field(default_factory=RecentEvents)
     slices: TimeSlices = field(init=False)
     """The node's share of the event loop for long work."""
+    admission: Admission = field(init=False)
+    """Decides when the reads of the protocols run."""
 
     def __post_init__(self) -> None:
-        self.slices = TimeSlices(self.stopwatch or self.clock.monotonic)
+        now = self.stopwatch or self.clock.monotonic
+        self.slices = TimeSlices(now)
+        self.admission = Admission(self.slices, now, self.busy_s)

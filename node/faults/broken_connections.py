@@ -1,4 +1,4 @@
-"""The effects of `hang` and `cut-reply` on a client's connection."""
+"""Notices that a client's connection has ended, and has the effects of `hang` and `cut-reply` on it."""
 
 from __future__ import annotations
 
@@ -68,6 +68,7 @@ class CuttableStream(asyncio.StreamReaderProtocol):
     """The protocol of a stream connection. It keeps the connection's writer for `cut_next_write`."""
 
     writer: asyncio.StreamWriter
+    has_input_ended = False
 
     def __init__(
         self, reader: asyncio.StreamReader, accept: Callable[[asyncio.StreamReader, asyncio.StreamWriter], None]
@@ -77,6 +78,18 @@ class CuttableStream(asyncio.StreamReaderProtocol):
             accept(reader, writer)
 
         super().__init__(reader, on_connected)
+
+    def eof_received(self) -> bool | None:
+        self.has_input_ended = True
+        return super().eof_received()
+
+
+def has_client_left(transport: asyncio.BaseTransport) -> bool:
+    """Return whether a client has closed its connection. A stream's transport stays open after that, for replies."""
+    if transport.is_closing():
+        return True
+    protocol = None if isinstance(transport, SocketlessTransport) else transport.get_protocol()
+    return isinstance(protocol, CuttableStream) and protocol.has_input_ended
 
 
 def cut_next_write(transport: asyncio.WriteTransport, mode: str) -> None:

@@ -8,8 +8,9 @@ the list of the protocol's operations in its declaration. A *rule* describes a f
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from typing import Protocol, TypeVar
 
 from tenfold.cluster.access.credential import Credential, Name
 from tenfold.cluster.access.grants import SERVICE_OF_PROTOCOL, Right, right_for
@@ -28,12 +29,23 @@ FAILURES = tuple(kind for kind in Kind if kind.spec.fails_request)
 INJECTED = "injected by `tenfold fault`"
 """Marks the message of an injected error, so that it is not mistaken for a real failure."""
 
+T = TypeVar("T")
+
+
+class ReadAdmission(Protocol):
+    """Decides when reads run. node/replication/admission.py implements this."""
+
+    def run(
+        self, protocol: str, operation: str, work: Callable[[], Awaitable[T]], has_caller_left: Callable[[], bool]
+    ) -> Awaitable[T]:
+        """Run `work` in its turn. Raises TenfoldError(OVERLOADED) if it is refused, or its caller has left."""
+
 
 class RequestHook:
     """The hook of one protocol on one node.
 
     `table` has the fault rules, `counters` the request metrics, `credentials` the known credentials, and `tracer`
-    the observers. Each one that is omitted is replaced by a new, empty one.
+    the observers. Each one that is omitted is replaced by a new, empty one. Without `admission`, no read waits.
     """
 
     def __init__(
@@ -43,7 +55,9 @@ class RequestHook:
         counters: ProtocolCounters | None = None,
         credentials: CredentialTable | None = None,
         tracer: Tracer | None = None,
+        admission: ReadAdmission | None = None,
     ) -> None:
+        self.admission = admission
         self.protocol = protocol
         self.operations = TARGETS[protocol].operations
         self.counters = ProtocolCounters() if counters is None else counters

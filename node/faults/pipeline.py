@@ -1,6 +1,8 @@
 """The request pipeline: the steps that every request of a client goes through.
 
-    admit -> BEFORE -> run -> AFTER -> count
+    admit -> BEFORE -> wait for a seat -> run -> AFTER -> count
+
+Only reads wait for a seat; see node/replication/admission.py.
 
 A protocol subclasses `Pipeline`, and calls `serve` between parsing a request and writing its reply. A protocol that has
 several requests of a connection in flight, and must keep their order, goes to the two points itself; see ticket.py.
@@ -17,7 +19,7 @@ from typing import Generic, NamedTuple, TypeVar
 import structlog
 
 from tenfold.cluster.faults.rule import Rule
-from tenfold.node.faults.broken_connections import cut_next_write
+from tenfold.node.faults.broken_connections import cut_next_write, has_client_left
 from tenfold.node.faults.details import Details, Outcome
 from tenfold.node.faults.hook import RequestHook
 from tenfold.node.faults.table import Request
@@ -52,7 +54,8 @@ class Pipeline(Generic[Call, Reply]):
         started_at = perf_counter()
         has_failed = True
         try:
-            result = await (self._run_observed(call, connection) if self.hook.is_active else self._run_unobserved(call))
+            run = self._run_observed if self.hook.is_active else self._run_unobserved
+            result = await run(call, connection)
             if isinstance(result, Failure):
                 has_failed = result.is_server_failure
                 try:
@@ -72,12 +75,24 @@ class Pipeline(Generic[Call, Reply]):
         except Exception as error:
             raise self.failure_for(call, error).error from None
 
-    async def _run_unobserved(self, call: Call) -> Reply | Failure:
+    async def _run_unobserved(self, call: Call, connection: asyncio.WriteTransport | Origin | None) -> Reply | Failure:
         try:
             await self.admit(call)
-            return await self.run(call)
+            return await self.run_in_turn(call, connection)
         except Exception as error:
             return self.failure_for(call, error)
+
+    def run_in_turn(self, call: Call, connection: asyncio.WriteTransport | Origin | None) -> Awaitable[Reply]:
+        """Run a request, if it is a read once the node has a seat for it. Raises TenfoldError(OVERLOADED) instead.
+
+        What a gate has released runs at once, and even if its client has left.
+        """
+        hook = self.hook
+        if hook.admission is None or not self.needs_seat(call) or hook.tracer.open_gate is not None:
+            return self.run(call)
+        transport = connection.transport if isinstance(connection, Origin) else connection
+        has_left = partial(self.is_abandoned, call, transport)
+        return hook.admission.run(hook.protocol, self.operation_of(call), partial(self.run, call), has_left)
 
     async def _run_observed(self, call: Call, connection: asyncio.WriteTransport | Origin | None) -> Reply | Failure:
         """Admit a request, and run it between the two points. Raises Dropped."""
@@ -126,7 +141,7 @@ class Pipeline(Generic[Call, Reply]):
         """Pass the BEFORE point and run the request. A protocol whose time limits cover a delay wraps this."""
         if rejection := await ticket.before(partial(self.detail, call)):
             raise self.injected_error(call, rejection)
-        reply = await self.run(call)
+        reply = await self.run_in_turn(call, ticket.origin)
         return self.fail_after_effect(call, ticket.applied_error, reply) if ticket.applied_error else reply
 
     # -- what a protocol supplies --------------------------------------------------------------------------------------
@@ -143,8 +158,20 @@ class Pipeline(Generic[Call, Reply]):
         """Run the request's handler."""
         raise NotImplementedError
 
+    def needs_seat(self, call: Call) -> bool:
+        """Return whether a request waits for a seat, as by default every read does.
+
+        A protocol exempts long polls, and requests that must keep their order or on which a lease depends.
+        """
+        operation = self.hook.operations.get(self.operation_of(call))
+        return operation is not None and not operation.is_write
+
+    def is_abandoned(self, call: Call, transport: asyncio.WriteTransport | None) -> bool:
+        """Return whether the client of a request that needs a seat has left, which ends that request."""
+        return transport is not None and has_client_left(transport)
+
     def failure_for(self, call: Call, error: Exception) -> Failure:
-        """Return the protocol's error for an exception of `admit`, `run` or `injected_error`."""
+        """Return the protocol's error for an exception of `admit`, `run_in_turn` or `injected_error`."""
         raise NotImplementedError
 
     def reports_failure(self, reply: Reply) -> bool:

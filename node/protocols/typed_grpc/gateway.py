@@ -49,6 +49,7 @@ class _Call(NamedTuple):
     action: Action
     request: Message
     start: Callable[[], Awaitable[Any]]
+    opens_stream: bool = False
 
 
 class _TypedPipeline(Pipeline[_Call, Any]):
@@ -73,6 +74,10 @@ class _TypedPipeline(Pipeline[_Call, Any]):
 
     def run(self, call: _Call) -> Awaitable[Any]:
         return call.start()
+
+    def needs_seat(self, call: _Call) -> bool:
+        is_long_poll = call.action.operation == "stream.read" and call.request.wait_ms > 0
+        return not (call.opens_stream or is_long_poll) and super().needs_seat(call)
 
     def failure_for(self, call: _Call, error: Exception) -> Failure:
         code, message = (error.code, error.message) if isinstance(error, TenfoldError) else (Code.INTERNAL, "")
@@ -154,7 +159,7 @@ class TypedGateway:
         """
         implementation = await self._load_implementation(method)
         credential = self._admit(action, request, context)
-        await self._pipeline.answer(_Call(action, request, partial(asyncio.sleep, 0)), context)
+        await self._pipeline.answer(_Call(action, request, partial(asyncio.sleep, 0), opens_stream=True), context)
         async with aclosing(implementation(request)) as responses:
             while (response := await self._next_response(method, responses)) is not None:
                 if credential is None:

@@ -163,6 +163,9 @@ class JsonService(Pipeline[AwsCall, Json]):
         result = await run_operation(call.parameters | self.request_context(request))
         return result or {}  # An operation without output returns None.
 
+    def is_abandoned(self, call: AwsCall, transport: asyncio.WriteTransport | None) -> bool:
+        return call.request.is_disconnected  # A client of HTTP/2 resets its stream, and keeps the connection.
+
     def cut_reply(self, call: AwsCall, mode: str) -> None:
         call.request.cut_mode = mode
 

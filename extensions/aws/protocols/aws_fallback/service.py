@@ -62,6 +62,9 @@ class FallbackService(Pipeline[FallbackCall, Response]):
         if request.credential is not None:  # No grant names the emulator's resources.
             request.credential.require_admin(call.name)
 
+    def needs_seat(self, call: FallbackCall) -> bool:
+        return False  # The emulator does the work, and a read may be a long poll.
+
     async def run(self, call: FallbackCall) -> Response:
         while (lifted := self._barrier.lifted) is not None:  # The reset would delete what the request writes.
             await asyncio.shield(lifted)

@@ -6,6 +6,7 @@ its own in the items engine (extensions/items/engine), which is updated after th
 
 from __future__ import annotations
 
+import re
 import zlib
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -39,6 +40,7 @@ from tenfold.node.protocols.http.server import Request
 
 MULTI_ITEM_WRITES = "BatchWriteItem", "TransactWriteItems"
 """The operations that may fill a whole request with items."""
+SELECT_STATEMENT = re.compile(r"\s*select\b", re.IGNORECASE)
 VALUE_PARAMETERS = b"ExpressionAttributeValues", b"AttributeUpdates", b"AttributeValueList", b"Expected", b"Parameters"
 """The parameters that hold attribute values, apart from an item or a key."""
 VALUES_PER_BYTE_MAX = 2
@@ -111,6 +113,12 @@ class DynamoDbService(PartiQlOperations, SettingOperations, StreamOperations):
             # The hook derives the required right from an operation's name, and Query requires the right to read.
             equivalent = "Query" if statement.verb is Verb.SELECT else operation
             self.hook.authorize(credential, equivalent, access.tables_of({"TableName": statement.table}))
+
+    def needs_seat(self, call: AwsCall) -> bool:
+        """Include a SELECT of PartiQL, whose operation the catalogue lists as a write."""
+        if call.operation == "ExecuteStatement":
+            return SELECT_STATEMENT.match(call.parameters["Statement"]) is not None
+        return super().needs_seat(call)
 
     def describe(self, call: AwsCall) -> HookRequest:
         """Return the description of a request that the rules of injected faults are matched against.

@@ -14,7 +14,7 @@ import structlog
 
 from tenfold.cluster.access.credential import Credential
 from tenfold.cluster.access.grants import Right
-from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.faults.rule import Rule
 from tenfold.extensions.graph.engine.cypher.classification import Classification, Operation, classify
@@ -123,6 +123,8 @@ class StatementRunner(Pipeline[GraphCall, Result]):
         return await self._run_query(call.statement.query, call.options, call.transaction)
 
     def failure_for(self, call: GraphCall, error: Exception) -> Failure:
+        if isinstance(error, TenfoldError) and error.code is Code.OVERLOADED:
+            error = GraphError(Status.BUSY, error.message)
         if isinstance(error, GraphError):
             return Failure(error, error.status.value, error.message, error.status in SERVER_FAILURES)
         return Failure(error, type(error).__name__, "", is_server_failure=True)

@@ -2,7 +2,8 @@
 
 Every request gets a response, if only an error, and responses are sent in the order of the requests. A connection is
 closed only for a frame that cannot be parsed, for a failed request that expects no response, for a failed or revoked
-login, or by a fault. A fault is a failure that a rule of `tenfold fault` injects: an error, a throttle or a lost reply.
+login, for a refused read that has no retriable error, or by a fault. A fault is a failure that a rule of
+`tenfold fault` injects: an error, a throttle or a lost reply.
 
 If the cluster has a secret, a client must log in with SASL, unless it runs on this host as the same operating-system
 user as the node. As in Kafka, any request other than ApiVersions closes the connection until then.
@@ -25,6 +26,7 @@ from kio.schema.errors import ErrorCode
 from kio.static.primitive import i16
 from kio.static.protocol import Entity
 
+from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.protocols import ProtocolSettings
@@ -177,15 +179,21 @@ class KafkaServer(StreamServer["Connection"], Pipeline[KafkaCall, Entity | None]
         """Pass the BEFORE point and run the request. A throttled one is not rejected, but held for a while."""
         rejection = await ticket.before(partial(self.detail, call))
         if rejection is None:
-            reply = await self.run(call)
+            reply = await self.run_in_turn(call, ticket.origin)
             return self.fail_after_effect(call, ticket.applied_error, reply) if ticket.applied_error else reply
         if rejection.kind is not Kind.THROTTLE:
             raise self.injected_error(call, rejection)
         await asyncio.sleep(faults.THROTTLE_S)
-        response = await self.run(call)
+        response = await self.run_in_turn(call, ticket.origin)
         return None if response is None else faults.with_throttle_time(response)
 
+    def needs_seat(self, call: KafkaCall) -> bool:
+        return call.key != ApiKey.FETCH and super().needs_seat(call)  # It is a long poll, and reads in time slices.
+
     def failure_for(self, call: KafkaCall, error: Exception) -> Failure:
+        if isinstance(error, TenfoldError) and error.code is Code.OVERLOADED:
+            has_error = call.key not in faults.WITHOUT_RETRIABLE_ERROR
+            error = KafkaError(call.api.retriable_code, error.message) if has_error else Disconnect()
         if isinstance(error, Disconnect):
             return Failure(error, "DISCONNECTED", "", is_server_failure=True)
         error = _as_kafka_error(call, error)

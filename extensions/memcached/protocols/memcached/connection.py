@@ -89,6 +89,9 @@ class Server(Pipeline[Request, bytes]):
     async def admit(self, call: Request) -> None:
         """Do nothing, because the connection has authorized the request before it held it."""
 
+    def needs_seat(self, call: Request) -> bool:
+        return False  # Only a fault or a gate brings a request here. The cache bounds the work of each connection.
+
     async def run_when_released(self, call: Request, ticket: Ticket) -> bytes:
         try:
             return await Pipeline.run_when_released(self, call, ticket)

@@ -17,7 +17,7 @@ from tenfold.cluster.access.grants import Right
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.protocols import ProtocolSettings
-from tenfold.extensions.mongodb.engine.cursors import Cursors, time_limit_exceeded
+from tenfold.extensions.mongodb.engine.cursors import Cursors, is_change_stream, time_limit_exceeded
 from tenfold.extensions.mongodb.engine.language.errors import ErrorCode, MongoError
 from tenfold.extensions.mongodb.engine.language.values import Document
 from tenfold.extensions.mongodb.engine.router import CommitTimeout, Router
@@ -118,6 +118,12 @@ class MongoServer(StreamServer["Connection"], Pipeline[Command, Document]):
             if call.is_in_transaction and await faults.has_committed_despite(call, error):
                 return {}
             raise
+
+    def needs_seat(self, call: Command) -> bool:
+        """Exempt the long poll of a change stream, and the commands that release what a client holds."""
+        cursor_id = call.document.get("getMore")
+        is_long_poll = isinstance(cursor_id, int) and is_change_stream(cursor_id)
+        return not is_long_poll and call.name not in ("killCursors", "abortTransaction") and super().needs_seat(call)
 
     def failure_for(self, call: Command, error: Exception) -> Failure:
         if isinstance(error, TenfoldError):

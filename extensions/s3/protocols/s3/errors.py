@@ -77,7 +77,8 @@ def to_s3_error(failure: Exception, request: Request) -> S3Error:
 
     A cluster error that is neither a refusal nor an invalid request becomes SlowDown, because its outcome is unknown
     and clients retry that code. A ValueError becomes InvalidArgument, and any other exception InternalError. Each
-    exception is logged with the method and path of `request`, unless it has an S3 code or is a lack of permission.
+    exception is logged with the method and path of `request`, unless it has an S3 code, or reports overload or
+    a lack of permission.
     """
     log_fields = {"method": request.method, "path": request.path}
     match failure:
@@ -88,6 +89,8 @@ def to_s3_error(failure: Exception, request: Request) -> S3Error:
         case TenfoldError() if s3_error_name(failure) in ERRORS:
             # The object store reports such an error with the message "CODE: text".
             return S3Error(s3_error_name(failure), failure.message.partition(": ")[2])
+        case TenfoldError(code=Code.OVERLOADED):
+            return S3Error("SlowDown", failure.message)
         case TenfoldError():
             log.warning("request not completed", **log_fields, error=str(failure))
             if failure.code in (Code.INVALID_ARGUMENT, Code.CONDITION_FAILED):

@@ -100,6 +100,9 @@ class Service(Pipeline[Call, ZkResult]):
         else:
             self.hook.authorize(credential, trace.OPERATION_NAMES[request.opcode], [request.path])
 
+    def needs_seat(self, call: Call) -> bool:
+        return False  # A session's requests keep their order, and its pings would wait behind them.
+
     def run(self, call: Call) -> Awaitable[ZkResult]:
         ticket = current_ticket()
         return self.sequencer.submit(call.request, call.sender) if ticket is None else self._run_with(ticket, call)
