@@ -269,6 +269,7 @@ def print_verdict(
 
     document = msgspec.to_builtins(findings.result)
     document["guarantees"] = msgspec.to_builtins(findings.guarantees)
+    document["outages"] = msgspec.to_builtins(findings.outages)
     if findings.timeline:
         document["timeline"] = msgspec.to_builtins(findings.timeline)
     if findings.situations:

@@ -176,6 +176,8 @@ def _combine_groups(header: Header, path: Path, checks: dict[str, CheckResult]) 
         ended_early=any(check.ended_early for check in checks.values()),
         situations=situations,
         workloads={name: result for check in checks.values() for name, result in check.workloads.items()},
+        settings=next(iter(checks.values())).settings,
+        outages=[msgspec.structs.replace(one, group=name) for name, check in checks.items() for one in check.outages],
         groups=checks,
     )
     return claiming_only_exercised(combined)

@@ -34,7 +34,8 @@ from tenfold.chaos.selftest.checkers.leaders import was_starved
 from tenfold.chaos.selftest.checkers.losses import explain_loss
 from tenfold.chaos.selftest.checkers.node_exceptions import NODES_CLEAN
 from tenfold.chaos.selftest.checkers.occasions import with_advice_on_victims
-from tenfold.chaos.selftest.checkers.outages import find_outages, find_unexplained_outages
+from tenfold.chaos.selftest.checkers.outage_causes import explain_outages
+from tenfold.chaos.selftest.checkers.outages import find_outages, find_stalls_without_fault
 from tenfold.chaos.selftest.checkers.result import (
     CheckResult,
     Progress,
@@ -44,6 +45,7 @@ from tenfold.chaos.selftest.checkers.result import (
     summary_figures,
     verdict_for,
 )
+from tenfold.chaos.selftest.checkers.settings import describe_settings
 from tenfold.chaos.selftest.checkers.timeline import (
     describe_ineffective,
     entries_of,
@@ -106,10 +108,11 @@ def check_history(history: History, path: Path) -> CheckResult:
     """
     zero_s = timeline_start_ns(history) / 1e9
     with counting_from(zero_s):
-        check = _blame_workloads(_check_whole_run(history, path))
+        check = _with_causes(_blame_workloads(_check_whole_run(history, path)), history)
     return replace(
         check,
         zero_s=zero_s,
+        settings=describe_settings(history.header),
         faults=find_reported_faults(history),
         disturbances=Disturbances(history),
         guarantees=withdraw_overlapping(check.guarantees),
@@ -158,7 +161,6 @@ def _check_whole_run(history: History, path: Path) -> CheckResult:
     return replace(
         check,
         result=msgspec.structs.replace(check.result, verdict=verdict),
-        figures=[*check.figures, *_outage_figures(check.result, history)],
         violations=[*check.violations, *violations],
         witnesses=lambda: [*check.witnesses(), *failures],
         blamed_services={**{failure.service: _ROLLING_RULES for failure in failures}, **check.blamed_services},
@@ -314,17 +316,19 @@ def check_workload(name: str, spec: WorkloadSpec, history: History, path: Path) 
 
 def _with_outages(result: Result, history: History) -> Result:
     outages_ms = [1000 * seconds for outage in find_outages(history) for seconds in outage.seconds_by_part.values()]
-    outages_ms += [1000 * outage.seconds for outage in find_unexplained_outages(history)]
+    outages_ms += [stall.length_ns / 1e6 for stall in find_stalls_without_fault(history)]
     longest_ms = round(max(outages_ms, default=0.0), 1)
     p99_ms = round(percentile(outages_ms, 0.99), 1)
     return msgspec.structs.replace(result, max_unavailable_ms=longest_ms, unavailable_p99_ms=p99_ms)
 
 
-def _outage_figures(result: Result, history: History) -> Iterator[tuple[str, str]]:
-    if result.max_unavailable_ms:
-        yield "longest outage", format_duration(result.max_unavailable_ms / 1000)
-    if unexplained := find_unexplained_outages(history):
-        yield "outages without a fault", f"{len(unexplained)}; the longest was {unexplained[0].describe()}"
+def _with_causes(check: CheckResult, history: History) -> CheckResult:
+    """Add the outages. The longest may be one that only the canary has met."""
+    outages = explain_outages(history)
+    longest_ms = max([check.result.max_unavailable_ms, *(round(1000 * outage.duration_s, 1) for outage in outages)])
+    figures = [("longest outage", format_duration(longest_ms / 1000))] if longest_ms else []
+    result = msgspec.structs.replace(check.result, max_unavailable_ms=longest_ms)
+    return replace(check, result=result, outages=outages, figures=[*check.figures, *figures])
 
 
 def _combine_checks(checks: Mapping[str, CheckResult]) -> CheckResult:

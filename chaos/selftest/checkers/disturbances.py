@@ -15,14 +15,25 @@ from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
 from tenfold.chaos.selftest.checkers.fault_reach import FaultReach
 from tenfold.chaos.selftest.checkers.situations import occurred_ns, situation_events
 from tenfold.chaos.selftest.history import Event, History
+from tenfold.cluster.grouping import group_by_key
 from tenfold.cluster.types import META_SHARD
 
+ELECTED = "elected"
+"""The event of `CLUSTER` which says that `node` has led `shard` in `term` since `occurred_ns`, or since its time."""
 RECOVERIES: Mapping[str, str] = {
     Situation.SNAPSHOT_INSTALLED: "installed a snapshot",
     Situation.RESTART_FROM_STATE: "restarted from its stored state",
     Situation.TORN_TAIL: "discarded the torn end of its log",
 }
 """What a node has done in each of these situations."""
+
+
+class Leadership(NamedTuple):
+    """`node` was first seen to lead `term` at `time_ns`."""
+
+    time_ns: int
+    node: str
+    term: int
 
 
 class LeaderChange(NamedTuple):
@@ -79,20 +90,27 @@ class Disturbances:
 
     @cached_property
     def _changes(self) -> list[LeaderChange]:
-        leaders: dict[tuple[int, int], tuple[int, str]] = {}  # by shard and term: the time and the node
-        for event in self._sightings():
-            sighting = (event.time if event.occurred_ns is None else event.occurred_ns, event.node or "")
-            term = (event.shard or 0, event.term)
-            leaders[term] = min(sighting, leaders.get(term, sighting))
         return sorted(
-            LeaderChange(time_ns, shard, former, leader)
-            for ((former_shard, _), (_, former)), ((shard, _), (time_ns, leader)) in pairwise(sorted(leaders.items()))
-            if shard == former_shard
+            LeaderChange(leadership.time_ns, shard, former.node, leadership.node)
+            for shard, leaderships in find_leaderships(self._history).items()
+            for former, leadership in pairwise(leaderships)
         )
 
-    def _sightings(self) -> Iterator[Event]:
-        """Yield the events that name a term's leader. `stability.py` and `leaders.py` describe them."""
-        for event in self._history.cluster_events:
-            if event.f == "led" or (event.f, event.type) == ("campaign", "ok"):
-                yield event
-        yield from (event for event in self._history.watch if event.f == "leads")
+
+def find_leaderships(history: History) -> dict[int, list[Leadership]]:
+    """Return the leaders that each shard is known to have had, in the order of their terms."""
+    earliest: dict[tuple[int, int], Leadership] = {}  # by shard and term
+    for event in _sightings(history):
+        time_ns = event.time if event.occurred_ns is None else event.occurred_ns
+        sighting = Leadership(time_ns, event.node or "", event.term)
+        key = (event.shard or 0, event.term)
+        earliest[key] = min(sighting, earliest.get(key, sighting))
+    return group_by_key((shard, leadership) for (shard, _), leadership in sorted(earliest.items()))
+
+
+def _sightings(history: History) -> Iterator[Event]:
+    """Yield the events that name a term's leader. `stability.py` and `leaders.py` describe all but `ELECTED`."""
+    for event in history.cluster_events:
+        if event.f in ("led", ELECTED) or (event.f, event.type) == ("campaign", "ok"):
+            yield event
+    yield from (event for event in history.watch if event.f == "leads")

@@ -1,9 +1,8 @@
 """Measures outages. The terminal, `--json`, the reports and the demo all take their figures from here.
 
-An outage is a time in which a part of the cluster had requests and answered none. A part is a
-shard, or a whole workload whose requests name no shard. A request counts as answered if it succeeded, or failed only
-because its condition did not hold. Each fault gets its longest outage, and the long ones apart from all faults are
-listed too.
+An outage is a time in which a part of the cluster had requests and answered none. A part is a shard, or a whole
+workload whose requests name no shard. A request counts as answered if it succeeded, or if the shard refused it, as for
+a condition that did not hold. Waiting for a lock or a message is no outage. `outage_causes.py` finds the causes.
 """
 
 from __future__ import annotations
@@ -11,23 +10,30 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
 from itertools import accumulate, groupby
 from operator import attrgetter
 from typing import NamedTuple
 
-from tenfold.chaos.base.report.clock import shown_s
-from tenfold.chaos.base.report.markup import format_duration
+from msgspec import structs
+
 from tenfold.chaos.base.situations import Situation
 from tenfold.chaos.selftest.checkers.delivery import RECEIVE, RECEIVE_DEAD_LETTERS
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_reported_faults
+from tenfold.chaos.selftest.checkers.leaders import Interval
 from tenfold.chaos.selftest.checkers.result import SERVICE_ERRORS, counts_as_failed
-from tenfold.chaos.selftest.history import NEVER_NS, History, Operation
+from tenfold.chaos.selftest.history import ABORTED_BY_CALLER, NEVER_NS, History, Operation
+from tenfold.cluster.errors import Code
 
 LONG_OUTAGE_MS = 500
 """The reports list the parts that were unavailable for at least this long."""
+SHORT_OUTAGE_MS = 100
+"""A shorter wait is only a slow request, even during an election."""
 RETRY_NS_MAX = 1_000_000_000
 """After a failed request, a client that sends no other for this long has stopped waiting."""
+GIVEN_UP = frozenset({ABORTED_BY_CALLER, "LEFT", "TIMED_OUT", Code.LEASE_LOST.name})
+"""The errors with which a client ends a request by itself. They show nothing about the shard."""
+REFUSALS = frozenset(code.name for code in Code) - SERVICE_ERRORS - GIVEN_UP
+"""The errors that are a shard's answer, such as `LOCK_HELD`."""
 NOT_REQUESTS = frozenset({"believe", "lost", "resend", "serve", "run", "deliver", "socket"})
 """The operations that are not requests to the cluster, and so have no latency.
 
@@ -54,22 +60,16 @@ class FaultOutage(NamedTuple):
         return sorted(parts, key=lambda part: (len(part), part))
 
 
-class UnexplainedOutage(NamedTuple):
-    """A long outage that overlaps no fault, nor a node's recovery from one."""
+class Stall(NamedTuple):
+    """A period in which a workload's requests to a shard got no answer. `shard` is None if they name none."""
 
-    part: str
-    start_ns: int
-    seconds: float
+    workload: str
+    shard: int | None
+    interval: Interval
 
-    def describe(self) -> str:
-        return f"{format_duration(self.seconds)} of {self.part}, from {shown_s(self.start_ns):.1f} s"
-
-
-class _Wait(NamedTuple):
-    """A period in which a part of the cluster had requests and answered none."""
-
-    start_ns: int
-    end_ns: int
+    @property
+    def length_ns(self) -> int:
+        return self.interval.end_ns - self.interval.start_ns
 
 
 def completed_requests(history: History) -> list[Operation]:
@@ -79,12 +79,50 @@ def completed_requests(history: History) -> list[Operation]:
     return requests
 
 
+def waits_on_purpose(request: Operation) -> bool:
+    """Return whether a healthy cluster may keep a request waiting, for a lock or a message."""
+    return request.lock_request.wait_ms > 0 or request.f in (RECEIVE, RECEIVE_DEAD_LETTERS)
+
+
+def was_answered(request: Operation) -> bool:
+    return request.type != "info" and (not counts_as_failed(request) or request.error in REFUSALS)
+
+
+def _measured_requests(history: History) -> list[Operation]:
+    """Return the requests that show whether a shard answers. Of one that waits on purpose, only the end shows that."""
+    if history.program:  # The operations of a workload file may sleep or wait.
+        return []
+    return [
+        structs.replace(request, invoked_ns=request.done_ns) if waits_on_purpose(request) else request
+        for request in completed_requests(history)
+        if request.error not in GIVEN_UP
+    ]
+
+
+def _rests_ns(history: History) -> list[int]:
+    return [event.occurred_ns or 0 for event in history.cluster_events if event.f == Situation.IDLE_FAULT]
+
+
+def find_stalls(history: History) -> list[Stall]:
+    """Return the waits of at least `SHORT_OUTAGE_MS` that overlap a fault, and the long ones that overlap none."""
+    faults = find_reported_faults(history)
+    rests_ns = _rests_ns(history)
+    stalls = [
+        Stall(requests[0].workload, requests[0].shard, wait)
+        for _, requests in _split_by_part(_measured_requests(history))
+        for waits in _find_waits_between_rests(requests, rests_ns, history.end_ns)
+        for wait in waits
+        if wait.end_ns - wait.start_ns >= SHORT_OUTAGE_MS * 1e6 and any(_overlapping([wait], one) for one in faults)
+    ]
+    return [*stalls, *find_stalls_without_fault(history)]
+
+
 def find_outages(history: History) -> list[FaultOutage]:
     """Return the outage around each fault of a history."""
-    if history.program:  # The operations of a workload file may sleep or wait, so they show no outage.
+    if history.program:
         return []
-    idle_ns = [event.occurred_ns or 0 for event in history.cluster_events if event.f == Situation.IDLE_FAULT]
-    return find_fault_outages(completed_requests(history), find_reported_faults(history), history.end_ns, idle_ns)
+    faults = find_reported_faults(history)
+    return find_fault_outages(_measured_requests(history), faults, history.end_ns, _rests_ns(history))
 
 
 def find_fault_outages(
@@ -114,34 +152,24 @@ def find_fault_outages(
     return outages
 
 
-def find_unexplained_outages(history: History) -> list[UnexplainedOutage]:
-    """Return the outages of `LONG_OUTAGE_MS` or more during which there was no fault, longest first."""
-    if history.program:
-        return []
-    faults = [replace(fault, end_ns=max(fault.end_ns, fault.recovered_ns)) for fault in find_reported_faults(history)]
-    requests = [request for request in completed_requests(history) if _expects_prompt_answer(request)]
-    outages = [
-        UnexplainedOutage(_name_requests(burst[0]), wait.start_ns, (wait.end_ns - wait.start_ns) / 1e9)
+def find_stalls_without_fault(history: History) -> list[Stall]:
+    """Return the waits of `LONG_OUTAGE_MS` or more that overlap no fault."""
+    faults = find_reported_faults(history)
+    requests = [request for request in _measured_requests(history) if _expects_prompt_answer(request)]
+    return [
+        Stall(burst[0].workload, burst[0].shard, wait)
         for _, part_requests in _split_by_part(requests)
         for burst in _split_at_pauses(part_requests)
         for wait in _find_waits(burst, burst[-1].done_ns)
         if wait.end_ns - wait.start_ns >= LONG_OUTAGE_MS * 1e6
         and not any(_overlapping([wait], fault) for fault in faults)
     ]
-    return sorted(outages, key=attrgetter("seconds"), reverse=True)
-
-
-def _name_requests(request: Operation) -> str:
-    """Name the workload as well as the shard, which may have answered other workloads meanwhile."""
-    part = _name_part(request.workload, request.shard)
-    return f"{request.workload} in {part}" if request.workload and request.shard is not None else part
 
 
 def _expects_prompt_answer(request: Operation) -> bool:
-    """Return False for a request that a healthy cluster may keep waiting or refuse, and for the bulky final reads."""
-    may_wait = request.lock_request.wait_ms > 0 or request.f in (RECEIVE, RECEIVE_DEAD_LETTERS)
-    was_refused = counts_as_failed(request) and request.error not in SERVICE_ERRORS
-    return not (may_wait or was_refused or request.final)
+    """Return False for a request that a healthy cluster may have refused, and for the bulky final reads."""
+    may_be_refusal = request.type == "fail" and not was_answered(request) and request.error not in SERVICE_ERRORS
+    return not (may_be_refusal or request.final)
 
 
 def _split_at_pauses(requests: Sequence[Operation]) -> Iterator[list[Operation]]:
@@ -177,20 +205,16 @@ def _first_after(sorted_times_ns: Sequence[int], time_ns: int) -> int:
     return sorted_times_ns[position] if position < len(sorted_times_ns) else NEVER_NS
 
 
-def _overlapping(waits: Sequence[_Wait], fault: FaultPeriod) -> Sequence[_Wait]:
+def _overlapping(waits: Sequence[Interval], fault: FaultPeriod) -> Sequence[Interval]:
     """Return the waits that overlap the fault. `waits` are in order and do not overlap each other."""
     first = bisect_left(waits, fault.start_ns, key=attrgetter("end_ns"))
     after_last = bisect_right(waits, fault.end_ns, key=attrgetter("start_ns"))
     return waits[first:after_last]
 
 
-def _was_answered(request: Operation) -> bool:
-    return request.type != "info" and not counts_as_failed(request)
-
-
 def _find_waits_between_rests(
     requests: Sequence[Operation], idle_ns: Sequence[int], end_ns: int
-) -> Iterator[list[_Wait]]:
+) -> Iterator[list[Interval]]:
     """Yield the waits of each period between the times `idle_ns`.
 
     The last answer carries over, because a request of the next period may have been waiting for a lock long before it.
@@ -199,10 +223,10 @@ def _find_waits_between_rests(
     for until_ns, group in groupby(requests, lambda request: _first_after(idle_ns, request.done_ns)):
         period = list(group)
         yield _find_waits(period, min(until_ns, end_ns), last_answer_ns)
-        last_answer_ns = max((request.done_ns for request in period if _was_answered(request)), default=last_answer_ns)
+        last_answer_ns = max((request.done_ns for request in period if was_answered(request)), default=last_answer_ns)
 
 
-def _find_waits(requests: Sequence[Operation], end_ns: int, previous_answer_ns: int = 0) -> list[_Wait]:
+def _find_waits(requests: Sequence[Operation], end_ns: int, previous_answer_ns: int = 0) -> list[Interval]:
     """Return the waits between answers, in order. If the last requests got no answer, their wait ends at `end_ns`.
 
     A wait begins at the previous answer. If no request was in progress then, it begins at the next invocation instead,
@@ -216,10 +240,10 @@ def _find_waits(requests: Sequence[Operation], end_ns: int, previous_answer_ns: 
     for request, earliest_invocation_ns in zip(requests, earliest_invocations_ns, strict=True):
         if waiting_since_ns is None:
             waiting_since_ns = max(previous_answer_ns, earliest_invocation_ns)
-        if _was_answered(request):
-            waits.append(_Wait(waiting_since_ns, request.done_ns))
+        if was_answered(request):
+            waits.append(Interval(waiting_since_ns, request.done_ns))
             previous_answer_ns = request.done_ns
             waiting_since_ns = None
     if waiting_since_ns is not None:
-        waits.append(_Wait(waiting_since_ns, end_ns))
+        waits.append(Interval(waiting_since_ns, end_ns))
     return waits

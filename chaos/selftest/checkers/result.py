@@ -18,6 +18,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from tenfold.chaos.base.outage import Outage
 from tenfold.chaos.base.report.markup import Html
 from tenfold.chaos.base.report.page import Page
 from tenfold.chaos.base.situations import Situation
@@ -118,7 +119,7 @@ class Result(msgspec.Struct):
     faults: int
     """The number of faults that were injected into nodes."""
     max_unavailable_ms: float
-    """The longest outage of a data shard, with or without a fault."""
+    """The longest outage of a shard, with or without a fault."""
     unavailable_p99_ms: float
     """The 99th percentile of the same outages."""
     seed: int
@@ -168,6 +169,10 @@ class CheckResult:
     blamed_services: Mapping[str, str] = field(default_factory=dict)
     """The core services in which a guarantee of the cluster was broken, each with the name of that guarantee."""
     faults: Sequence[FaultPeriod] = ()
+    settings: str = ""
+    """The cluster's settings in one line."""
+    outages: Sequence[Outage] = ()
+    """In the order of their starts."""
     disturbances: Disturbances | None = None
     """Says which of the faults and which changes of leader concern a violation."""
     groups: Mapping[str, CheckResult] = field(default_factory=dict)

@@ -40,7 +40,6 @@ from tenfold.chaos.selftest.checkers.outages import (
     FaultOutage,
     completed_requests,
     find_outages,
-    find_unexplained_outages,
 )
 from tenfold.chaos.selftest.checkers.result import CheckResult, Result, Witness, counts_as_failed
 from tenfold.chaos.selftest.checkers.situations import situation_events
@@ -111,7 +110,6 @@ def write_experiment_report(path: Path, history: History, check: CheckResult, ti
         leaders_section(page, timeline),
         None if may_blame_recovery else recoveries,
         None if history.program else _outages_section(outages),
-        _unexplained_outages_section(history),
         _run_section(history.header, check),
     ]
     page.write(path, _heading(history, check, witnesses, timeline, outages), sections)
@@ -295,27 +293,6 @@ def _outages_section(outages: Sequence[FaultOutage]) -> Html:
             "Every fault",
             table(columns, map(_fault_row, shown), number_columns),
             omission(len(shown), len(outages), "faults, those with the longest outages,"),
-        ),
-    )
-
-
-def _unexplained_outages_section(history: History) -> Html | None:
-    outages = find_unexplained_outages(history)
-    if not outages:
-        return None
-    shown = outages[:FINDINGS_MAX]
-    rows = [(format_time(outage.start_ns / 1e9), outage.part, format_duration(outage.seconds)) for outage in shown]
-    remark = "a lower --rate then avoids them. The guarantee cluster-available limits how long they may last."
-    if history.header.is_of_watcher:
-        remark = "so does a node that loads a service for its first request."
-    return section(
-        "Slow replies between faults",
-        f"A workload waited {LONG_OUTAGE_MS} ms or more for a reply while no fault was active. A busy host causes such "
-        f"waits, and {remark}",
-        details(
-            format_count(len(outages), "wait"),
-            table(["time", "requests", "wait"], rows, ("wait",)),
-            omission(len(shown), len(outages), "waits"),
         ),
     )
 

@@ -60,7 +60,7 @@ def test_every_output_has_the_same_longest_outage(tmp_path):
 def test_an_outage_needs_no_fault(calls, longest_ms, tmp_path):
     check = check_history(history_with_a_kill(calls), tmp_path)
     assert check.result.max_unavailable_ms == longest_ms
-    assert ("outages without a fault 1" in format_summary(check, verbose=True)) == bool(longest_ms)
+    assert [outage.cause for outage in check.outages] == ["unexplained"] * bool(longest_ms)
 
 
 def test_both_reports_say_what_a_fault_means(tmp_path):

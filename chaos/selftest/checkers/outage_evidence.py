@@ -1,0 +1,237 @@
+"""Finds in a history the periods in which a shard could not answer, whether or not a client was asking.
+
+Such a period is an *obstacle*. It rests on the recorded faults, voters and leaders:
+
+* There is no majority while the faults leave no voter that can lead; see `shard_health.py`.
+* An election lasts from the fault of the leader until the next leader is seen, or else until that fault ends. If the
+  leader had no fault, it begins two election timeouts before the next leader is seen, and a planned transfer has none.
+* The clients are cut off while a fault keeps them from the leader, or from all voters.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import pairwise
+from operator import attrgetter
+from typing import NamedTuple
+
+from tenfold.chaos.base.outage import OutageCause
+from tenfold.chaos.nemesis.catalog import SILENT
+from tenfold.chaos.nemesis.effects import Effect
+from tenfold.chaos.selftest.checkers.disturbances import Leadership, find_leaderships
+from tenfold.chaos.selftest.checkers.excuses import SECOND_NS
+from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_fault_periods
+from tenfold.chaos.selftest.checkers.leaders import Interval
+from tenfold.chaos.selftest.checkers.node_health import VoterSets
+from tenfold.chaos.selftest.checkers.shard_health import ShardHealth, assess_shard
+from tenfold.chaos.selftest.checkers.stability import CAMPAIGN, Cause
+from tenfold.chaos.selftest.history import History
+from tenfold.cluster.topology import DEFAULT_TOPOLOGY
+
+# The states of a node. Each completes "n1 was".
+DOWN = "down"
+PAUSED = "paused"
+UNRESPONSIVE = "unresponsive"
+UNWRITABLE = "unable to write to disk"
+RESTARTING = "restarting"
+CUT_OFF = "cut off"
+REPLACED = "replaced as leader"
+UNREACHABLE = "unreachable"
+
+SILENCE_TIMEOUTS = 2
+"""A follower campaigns after at most this many election timeouts without its leader."""
+
+
+class Obstacle(NamedTuple):
+    """A period in which a shard could not answer. `states` says what was wrong with each node that is to blame."""
+
+    shard: int
+    cause: OutageCause
+    interval: Interval
+    states: Mapping[str, str]
+    successor: str = ""
+    """The node that won the election, if one did."""
+
+
+class _Voters(NamedTuple):
+    time_ns: int
+    sets: VoterSets
+
+
+class _Stretch(NamedTuple):
+    """A period in which no fault begins or ends."""
+
+    interval: Interval
+    failures: Mapping[str, str]
+    lost_peers: Mapping[str, set[str]]
+    unreachable: frozenset[str]
+    """The nodes that the clients cannot reach."""
+
+
+class OutageEvidence:
+    """The obstacles of one history."""
+
+    def __init__(self, history: History) -> None:
+        self._end_ns = history.end_ns
+        timeout_s = history.header.cluster.get("election_timeout_s") or DEFAULT_TOPOLOGY.election_timeout_s
+        self._silence_ns = round(SILENCE_TIMEOUTS * timeout_s * SECOND_NS)
+        self._voters = _read_voters(history)
+        self._leaderships = find_leaderships(history)
+        self._transfers = {
+            (event.shard, event.term)
+            for event in history.cluster_events
+            if (event.f, event.type, event.value) == (CAMPAIGN, "ok", Cause.TRANSFER)
+        }
+        nodes = {node for voters in self._voters.values() for seen in voters for group in seen.sets for node in group}
+        self._stretches = list(_split_at_faults(history, nodes))
+        self._obstacles: dict[int, list[Obstacle]] = {}
+
+    @property
+    def shards(self) -> list[int]:
+        """The shards whose voters the history names."""
+        return sorted(self._voters)
+
+    def obstacles(self, shard: int, interval: Interval) -> list[Obstacle]:
+        """Return the obstacles of a shard that overlap the interval."""
+        if shard not in self._obstacles:
+            self._obstacles[shard] = self._find_obstacles(shard) if shard in self._voters else []
+        return [obstacle for obstacle in self._obstacles[shard] if overlap_ns(obstacle.interval, interval)]
+
+    def _find_obstacles(self, shard: int) -> list[Obstacle]:
+        health = []
+        obstacles = []
+        for stretch in self._stretches:
+            voter_sets = self._voters_at(shard, stretch.interval.start_ns)
+            assessment = assess_shard(voter_sets, stretch.failures, stretch.lost_peers, CUT_OFF)
+            health.append((stretch.interval, assessment))
+            if not assessment.has_majority:
+                obstacles.append(Obstacle(shard, OutageCause.NO_MAJORITY, stretch.interval, assessment.troubles))
+            if stretch.unreachable:
+                obstacles += self._find_cut_clients(shard, stretch, voter_sets)
+        for leadership, successor, term in self._terms(shard):
+            obstacles += self._find_elections(shard, leadership, successor, term, health)
+        return obstacles
+
+    def _voters_at(self, shard: int, time_ns: int) -> VoterSets:
+        observations = self._voters[shard]
+        return observations[max(0, bisect_right(observations, time_ns, key=attrgetter("time_ns")) - 1)].sets
+
+    def _terms(self, shard: int) -> Iterator[tuple[Leadership, Leadership | None, Interval]]:
+        """Yield each leadership with the next one, and the time between their starts."""
+        leaderships = self._leaderships.get(shard, [])
+        for leadership, successor in zip(leaderships, [*leaderships[1:], None], strict=False):
+            yield leadership, successor, Interval(leadership.time_ns, successor.time_ns if successor else self._end_ns)
+
+    def _find_elections(
+        self,
+        shard: int,
+        leadership: Leadership,
+        successor: Leadership | None,
+        term: Interval,
+        health: Sequence[tuple[Interval, ShardHealth]],
+    ) -> Iterator[Obstacle]:
+        """Yield the periods of a term in which its leader could not lead, and the election that ended it."""
+        leader = leadership.node
+        losses: list[Obstacle] = []
+        for interval, assessment in health:
+            if not overlap_ns(interval, term) or (assessment.has_majority and leader not in assessment.troubles):
+                continue
+            states = {leader: assessment.troubles[leader]} if leader in assessment.troubles else assessment.troubles
+            start_ns = max(interval.start_ns, term.start_ns)
+            if losses and (losses[-1].interval.end_ns == start_ns or losses[-1].states.get(leader) == DOWN):
+                continued = losses.pop()  # A node that was down does not lead again without an election.
+                start_ns, states = continued.interval.start_ns, dict(continued.states)
+            loss = Interval(start_ns, min(interval.end_ns, term.end_ns))
+            losses.append(Obstacle(shard, OutageCause.ELECTION, loss, states))
+        if successor is not None:
+            last = Obstacle(shard, OutageCause.ELECTION, Interval(term.end_ns - self._silence_ns, term.end_ns), {})
+            if losses and (losses[-1].interval.end_ns >= last.interval.start_ns or DOWN in losses[-1].states.values()):
+                last = losses.pop()
+            if last.states or (shard, successor.term) not in self._transfers:
+                interval = Interval(last.interval.start_ns, term.end_ns)
+                yield Obstacle(shard, last.cause, interval, last.states or {leader: REPLACED}, successor.node)
+        yield from losses
+
+    def _find_cut_clients(self, shard: int, stretch: _Stretch, voter_sets: VoterSets) -> Iterator[Obstacle]:
+        voters = {voter for voters in voter_sets for voter in voters}
+        if voters <= stretch.unreachable:
+            yield Obstacle(shard, OutageCause.CLIENTS_CUT_OFF, stretch.interval, dict.fromkeys(voters, UNREACHABLE))
+            return
+        for leadership, _, term in self._terms(shard):
+            if leadership.node in stretch.unreachable and overlap_ns(term, stretch.interval):
+                start_ns, end_ns = stretch.interval
+                interval = Interval(max(start_ns, term.start_ns), min(end_ns, term.end_ns))
+                yield Obstacle(shard, OutageCause.CLIENTS_CUT_OFF, interval, {leadership.node: UNREACHABLE})
+
+
+def overlap_ns(interval: Interval, other: Interval) -> int:
+    return max(0, min(interval.end_ns, other.end_ns) - max(interval.start_ns, other.start_ns))
+
+
+def _read_voters(history: History) -> dict[int, list[_Voters]]:
+    """Return the observations of each shard's voters, in order."""
+    voters: defaultdict[int, list[_Voters]] = defaultdict(list)
+    for shard, nodes in history.header.cluster.get("replicas", {}).items():
+        voters[int(shard)].append(_Voters(0, [nodes]))
+    for event in history.cluster_events:
+        if event.voters and event.shard is not None:
+            voters[event.shard].append(_Voters(event.time, event.voters))
+    return dict(voters)
+
+
+def _split_at_faults(history: History, nodes: set[str]) -> Iterator[_Stretch]:
+    """Yield, in order, the stretches in which a fault was in force. A move of replicas also ends a stretch."""
+    faults = [(fault, _in_force(fault, history.end_ns)) for fault in find_fault_periods(history) if fault.step.effects]
+    holds = [
+        Interval(fault.start_ns, fault.injected_ns or fault.end_ns)
+        for fault, _ in faults
+        if fault.step.needs_idle_shards
+    ]
+    times_ns = {time_ns for interval in (*holds, *(interval for _, interval in faults)) for time_ns in interval}
+    for observations in _read_voters(history).values():
+        times_ns |= {later.time_ns for earlier, later in pairwise(observations) if earlier.sets != later.sets}
+    for interval in map(Interval._make, pairwise(sorted(times_ns))):
+        active = [fault for fault, in_force in faults if overlap_ns(in_force, interval)]
+        if not active:
+            continue
+        unreachable = {fault.target for fault in active if fault.step.effects & Effect.CUTS_CLIENTS}
+        if any(overlap_ns(hold, interval) for hold in holds):
+            unreachable = nodes
+        failures = {fault.target: state for fault in active if (state := _state_during(fault))}
+        yield _Stretch(interval, failures, _find_lost_peers(active, nodes, failures), frozenset(unreachable))
+
+
+def _in_force(fault: FaultPeriod, end_ns: int) -> Interval:
+    """A node that has lost its files does not vote until it has caught up."""
+    has_lost_files = fault.step.effects & Effect.DAMAGES_FILES and fault.step.undo_step
+    return Interval(fault.start_ns, (fault.recovered_ns or end_ns) if has_lost_files else fault.end_ns)
+
+
+def _state_during(fault: FaultPeriod) -> str:
+    """Return the state in which a fault leaves its node, or "" if the node still works."""
+    effects = fault.step.effects
+    if effects & Effect.KILLS:
+        return DOWN
+    if effects & Effect.BLOCKS_WRITES:
+        return UNWRITABLE
+    if effects & Effect.FREEZES:
+        return UNRESPONSIVE if fault.step is SILENT else PAUSED
+    return RESTARTING if effects & Effect.STOPS_CLEANLY else ""
+
+
+def _find_lost_peers(
+    faults: Sequence[FaultPeriod], nodes: set[str], failures: Mapping[str, str]
+) -> dict[str, set[str]]:
+    """Raft needs both directions of a link, so a cut in either breaks it."""
+    lost_peers = {node: set(failures) for node in nodes - failures.keys()}
+    for fault in faults:
+        links = fault.cut_links
+        if not links and fault.step.effects & Effect.ISOLATES:
+            links = [(fault.target, peer) for peer in nodes - {fault.target}]
+        for source, destination in links:
+            if source in lost_peers and destination in lost_peers:
+                lost_peers[source].add(destination)
+                lost_peers[destination].add(source)
+    return lost_peers

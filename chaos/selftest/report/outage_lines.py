@@ -1,0 +1,42 @@
+"""The settings and the outages of a run as text, for the terminal and both reports."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from tenfold.chaos.base.outage import Outage, OutageCause
+from tenfold.chaos.base.report.markup import format_count, format_duration
+from tenfold.chaos.selftest.checkers.result import one_line
+from tenfold.cluster.formats.counts import join_names
+from tenfold.cluster.grouping import group_by_key
+
+OUTAGES_MAX = 4
+NOUNS = {
+    OutageCause.NO_MAJORITY: "without a majority",
+    OutageCause.ELECTION: "for an election",
+    OutageCause.CLIENTS_CUT_OFF: "with clients cut off",
+    OutageCause.UNEXPLAINED: "unexplained",
+}
+
+
+def outage_lines(outages: Sequence[Outage], lines_max: int = OUTAGES_MAX) -> list[str]:
+    """Return a line for each outage, in order. If there are too many, the last line sums up the rest."""
+    if len(outages) <= lines_max:
+        return [describe_outage(outage) for outage in outages]
+    longest = max(outages, key=lambda outage: outage.duration_s)
+    # A busy host causes many unexplained outages, which must not hide the effects of the faults.
+    ranked = sorted(
+        outages, key=lambda one: (one is not longest, one.cause is OutageCause.UNEXPLAINED, -one.duration_s)
+    )
+    shown, others = ranked[: lines_max - 1], ranked[lines_max - 1 :]
+    by_cause = group_by_key((outage.cause, outage) for outage in others)
+    counts = join_names([f"{len(group)} {NOUNS[cause]}" for cause, group in by_cause.items()])
+    count = format_count(len(others), "more outage" if shown else "outage")
+    rest = f"{count} of up to {format_duration(max(outage.duration_s for outage in others))}: {counts}"
+    return [*(describe_outage(outage) for outage in outages if outage in shown), rest]
+
+
+def describe_outage(outage: Outage) -> str:
+    """Return a clause such as `at 2.0 s, shard 3 had no leader for 473 ms, because n1 was down; n5 was elected`."""
+    group = f" (group {outage.group})" if outage.group else ""
+    return one_line(f"at {outage.start_s:.1f} s, {outage.description}{group}")
