@@ -29,6 +29,7 @@ RESULT_FIELDS = [
     "history",
     "weak",
     "guarantees",
+    "outages",
 ]
 
 
