@@ -324,7 +324,7 @@ def _with_outages(result: Result, history: History) -> Result:
 
 def _with_causes(check: CheckResult, history: History) -> CheckResult:
     """Add the outages. The longest may be one that only the canary has met."""
-    outages = explain_outages(history)
+    outages = explain_outages(history, shown_workload_name)
     longest_ms = max([check.result.max_unavailable_ms, *(round(1000 * outage.duration_s, 1) for outage in outages)])
     figures = [("longest outage", format_duration(longest_ms / 1000))] if longest_ms else []
     result = msgspec.structs.replace(check.result, max_unavailable_ms=longest_ms)

@@ -8,7 +8,7 @@ and end form one outage.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
 from tenfold.chaos.base.outage import Outage, OutageCause
@@ -22,7 +22,6 @@ from tenfold.chaos.selftest.checkers.node_health import NodeHealth
 from tenfold.chaos.selftest.checkers.outage_evidence import REPLACED, Obstacle, OutageEvidence, overlap_ns
 from tenfold.chaos.selftest.checkers.outages import LONG_OUTAGE_MS, SHORT_OUTAGE_MS, Stall, find_stalls
 from tenfold.chaos.selftest.history import History
-from tenfold.chaos.selftest.workloads.registry import shown_workload_name
 from tenfold.cluster.formats.counts import join_names
 from tenfold.cluster.grouping import group_by_key
 from tenfold.cluster.types import META_SHARD
@@ -47,13 +46,14 @@ class _Finding(NamedTuple):
     is_of_canary: bool = False
 
 
-def explain_outages(history: History) -> list[Outage]:
-    """Return the outages in order. Call this within `counting_from`.
+def explain_outages(history: History, name_workload: Callable[[str], str] = str) -> list[Outage]:
+    """Return the outages in order. Call this within `counting_from`. `name_workload` translates a stored name.
 
     An outage below `LONG_OUTAGE_MS` is listed only if a fault had left the shard without a leader.
     """
     evidence = OutageEvidence(history)
-    findings = [_explain(stall, evidence) for stall in find_stalls(history)]
+    stalls = (stall._replace(workload=name_workload(stall.workload)) for stall in find_stalls(history))
+    findings = [_explain(stall, evidence) for stall in stalls]
     # The canary also asks the shards that no workload uses. `cluster-available` judges the waits that have no cause.
     of_canary = (_explain(stall, evidence)._replace(is_of_canary=True) for stall in _canary_stalls(history))
     findings += [finding for finding in of_canary if _is_due_to_fault(finding)]
@@ -238,6 +238,6 @@ def _name_shards(shards: Sequence[int]) -> str:
 
 def _name_requests(stalls: Sequence[Stall], shards: Sequence[int]) -> str:
     """Name the workloads as well as the shards, which may have answered other workloads meanwhile."""
-    workloads = sorted({shown_workload_name(stall.workload) for stall in stalls if stall.workload})
+    workloads = sorted({stall.workload for stall in stalls if stall.workload})
     senders = f" of {_name_some(workloads)}" if workloads else ""
     return f"requests{senders}" + (f" to {_name_shards(shards)}" if shards else "")
