@@ -19,6 +19,7 @@ from typing import Any
 import msgspec
 
 from tenfold.bench.harness.ratios import PAIRS_MIN, median_interval
+from tenfold.chaos.base.comparison import Estimate
 
 Document = Mapping[str, Any]
 """A JSON object: a report, or one row of it."""
@@ -30,6 +31,7 @@ UNINDEXED_FIELDS = ("machine", "options", "load_average", "other_programs_cpu", 
 FAILURES = "failures"
 """A row's failed operations by their error. They are a point only if there are any."""
 ROUNDS_PREFIX = "rounds_"
+SAMPLE_METRIC = "median"
 
 
 class Rows(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -129,10 +131,14 @@ def _walk(row: Document, rows: Rows, name: str, settings: Settings) -> Iterator[
         elif isinstance(value, dict) and not field.startswith(ROUNDS_PREFIX):
             yield from _walk(value, rows, path, settings)
         elif isinstance(value, list) and value and all(map(_is_number, value)):
-            interval = median_interval(value) if len(value) >= PAIRS_MIN else None
-            yield Point(path, settings, "median", median(value), interval)
+            yield Point(path, settings, SAMPLE_METRIC, median(value), _spread_of_sample(value))
         elif isinstance(value, list):
             yield from _walk_table([item for item in value if isinstance(item, dict)], rows, path, settings)
+
+
+def _spread_of_sample(values: Sequence[float]) -> tuple[float, float] | None:
+    """Return the confidence interval of the median, or the range of a sample that is too small for one."""
+    return median_interval(values) if len(values) >= PAIRS_MIN else Estimate.of(values).spread
 
 
 def _walk_table(table: Sequence[Document], rows: Rows, name: str, settings: Settings) -> Iterator[Point]:

@@ -26,6 +26,7 @@ from tenfold.chaos.run_command.options import (
     PlantedBug,
     Quick,
     Rate,
+    Repeat,
     Require,
     Rounds,
     RunningCluster,
@@ -100,6 +101,7 @@ class RunArguments:
     zone_rtt: ZoneRtt = None
     leaders: Leaders = None
     election_timeout: ElectionTimeout = None
+    repeat: Repeat = None
     require: Require = None
     bug: PlantedBug = None
     sync: Sync = True

@@ -81,6 +81,15 @@ Rounds = Annotated[
         min=0,
     ),
 ]
+Repeat = Annotated[
+    int | None,
+    typer.Option(
+        help="Run each variant this many times, with consecutive seeds, and report the range of each figure. "
+        "Default: 3 if an option has several values, and otherwise one ordinary run.",
+        min=1,
+        max=100,
+    ),
+]
 Fencing = Annotated[
     bool,
     typer.Option(

@@ -14,6 +14,7 @@ import typer
 
 from tenfold.chaos.run_command.arguments import RunArguments, with_implied_values
 from tenfold.chaos.run_command.run import run
+from tenfold.chaos.run_command.variants import accepting_several, split_variants
 from tenfold.chaos.selftest.workloads.registry import (
     SEPARATE_WORKLOADS,
     is_workload_file,
@@ -46,6 +47,7 @@ RUN_HELP = (
     "With --quick, it runs a short form of `services`. "
     "Otherwise name a preset, a workload or an experiment file, "
     "or pass the options of `any`.\n\n"
+    "An option with several values, as in --replicas 3,5, runs a variant for each and compares them.\n\n"
     "The exit code is 0 if the verdict is ok, 1 for a violation, 2 if the verdict is unknown, 3 if the cluster did not "
     "recover, and 4 if the experiment itself crashed."
 )
@@ -248,12 +250,20 @@ def _load_preset(name: str) -> typer.Typer:
 
     async def run_preset(output: Output, context: typer.Context, **options: Any) -> int:
         quick_defaults = dict((*QUICK_DEFAULTS, *preset.quick_defaults))
-        arguments = with_implied_values(RunArguments(**(defaults | options)), context, quick_defaults)
-        return await run(arguments, context, output)
+        varied, choices = split_variants(defaults | options)
+        variants = [
+            (choice, with_implied_values(RunArguments(**choice.options), context, quick_defaults)) for choice in choices
+        ]
+        _, arguments = variants[0]
+        if varied is None and arguments.repeat is None:
+            return await run(arguments, context, output)
+        from tenfold.chaos.run_command.compare import compare
+
+        return await compare(varied, variants, context, output)
 
     output, context, _ = inspect.signature(run_preset, eval_str=True).parameters.values()
     parameters = [
-        _with_default(parameter, defaults.get(parameter.name, parameter.default))
+        _with_default(accepting_several(parameter), defaults.get(parameter.name, parameter.default))
         for parameter in inspect.signature(RunArguments, eval_str=True).parameters.values()
         if parameter.name not in hidden
     ]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -46,7 +46,7 @@ SUBSTITUTE_FAULT = "partition"
 
 
 @contextmanager
-def _reserving_violation_code() -> Iterator[None]:
+def reserving_violation_code() -> Iterator[None]:
     """Keep the exit code 1 for violations. Other commands also use it for failed requests, files and interruptions."""
     try:
         yield
@@ -96,7 +96,7 @@ async def _perform(
         raise
 
 
-def _create_results(options: Options, arguments: RunArguments) -> Path:
+def create_results(options: Options, arguments: RunArguments) -> Path:
     """Create the directory of the results and the JUnit file, now that the options are accepted."""
     from tenfold.chaos.selftest.report.junit import begin_junit
 
@@ -129,23 +129,23 @@ async def run(arguments: RunArguments, context: typer.Context, output: Output) -
     options = to_options(arguments, context)
     if arguments.directory is None and not target_in_environment():
         nodes = [f"n{number}" for number in range(1, options.nodes + 1)]
-        options = _with_timeline(options, nodes, options.zones[: options.nodes])
-        with _reserving_violation_code():
-            results = _create_results(options, arguments)
+        options = with_timeline(options, nodes, options.zones[: options.nodes])
+        with reserving_violation_code():
+            results = create_results(options, arguments)
             require_programs(options.workloads, results)
             outcome = await _perform(experiment.run, options, results, output, arguments)
         advice = f"its files are in {results if arguments.in_groups else results / 'cluster'}"
     else:
-        with _reserving_violation_code():
+        with reserving_violation_code():
             directory = arguments.directory or DEFAULT_DIRECTORY
             async with open_cluster(directory) as cluster:
                 options = await _prepare_running_cluster(cluster, options, context)
-                results = _create_results(options, arguments)
+                results = create_results(options, arguments)
                 run_on = partial(experiment.run_on, cluster)
                 async with keeping_settings(cluster, directory):
                     outcome = await _perform(run_on, options, results, output, arguments)
         advice = "see `tenfold status`"
-    with _reserving_violation_code():
+    with reserving_violation_code():
         code = _report(outcome.check, output, results, arguments)
     if outcome.recovery_error:
         note(f"error: the cluster never healed: {outcome.recovery_error} (cluster-recovers); {advice}")
@@ -154,7 +154,7 @@ async def run(arguments: RunArguments, context: typer.Context, output: Output) -
     return code
 
 
-def _with_timeline(options: Options, nodes: list[str], zones: Iterable[str]) -> Options:
+def with_timeline(options: Options, nodes: list[str], zones: Iterable[str]) -> Options:
     """Add the timeline of the experiment file, if there is one. Raises InvalidArgument unless it suits the cluster."""
     import msgspec
 
@@ -204,7 +204,7 @@ async def _prepare_running_cluster(cluster: ClusterHandle, options: Options, con
         options = msgspec.structs.replace(options, zones=zones, topology=topology)
     is_requested = was_passed(context, "faults") or bool(options.file) or context.command.name == Kill.name
     faults = _choose_faults(cluster, options.faults, are_defaults=not is_requested)
-    options = _with_timeline(options, cluster.nodes, cluster.faults.zones().values())
+    options = with_timeline(options, cluster.nodes, cluster.faults.zones().values())
     await require_injectable(cluster, [Entry(fault) for fault in faults], options.timeline)
     try:
         await running_cluster.claim_empty_cluster(cluster)
@@ -247,14 +247,20 @@ def _choose_faults(cluster: ClusterHandle, faults: tuple[str, ...], *, are_defau
 def _report(findings: CheckResult, output: Output, results: Path, arguments: RunArguments) -> int:
     """Print the verdict, write the JUnit file if one is wanted, and return the exit code."""
     from tenfold.chaos.selftest.experiment import REPORT
+
+    report_junit(arguments, {"": findings})
+    return print_verdict(findings, output, results / REPORT, verbose=arguments.verbose)
+
+
+def report_junit(arguments: RunArguments, checks: Mapping[str, CheckResult]) -> None:
+    """Write the results of runs, by their labels, to the JUnit file if one is wanted."""
     from tenfold.chaos.selftest.report.junit import write_junit
 
     if arguments.junit is not None:
         try:
-            write_junit(arguments.junit, {"": findings})
+            write_junit(arguments.junit, checks)
         except OSError as error:  # The verdict matters more than its file.
             note(f"warning: cannot write {arguments.junit}: {error.strerror}")
-    return print_verdict(findings, output, results / REPORT, verbose=arguments.verbose)
 
 
 def print_verdict(

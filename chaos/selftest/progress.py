@@ -44,6 +44,10 @@ class Phase(str):
         """The estimated time from the start of this phase to the end of the run."""
         return self.expected_s + self.later_s
 
+    def with_prefix(self, prefix: str) -> Phase:
+        text = f"{prefix}: {self}"
+        return Phase(text, self.expected_s, self.later_s, timed_s=self.timed_s, later_timed_s=self.later_timed_s)
+
     def followed_by(self, following: Phase) -> Phase:
         """Return this phase with another, and all that follows that, added to the later parts."""
         later_timed_s = self.later_timed_s + following.timed_s + following.later_timed_s

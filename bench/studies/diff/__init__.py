@@ -1,1 +1,1 @@
-"""`tenfold bench diff`: compare two runs of any benchmark."""
+"""`tenfold bench diff`: compare two runs of any benchmark, or of `chaos run`."""

@@ -1,4 +1,4 @@
-"""`tenfold bench diff`: compare two runs of one benchmark."""
+"""`tenfold bench diff`: compare two runs of one benchmark, or two of `chaos run`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import typer
 from tenfold.bench.harness.folders import Run, read_run
 from tenfold.bench.harness.points import Document, Point
 from tenfold.bench.harness.report import DEFAULT_OUT, OutOption
-from tenfold.bench.studies.diff.differences import compare_runs
+from tenfold.bench.studies.diff.differences import compare_runs, describe_outcome, find_changed_options
 from tenfold.bench.studies.diff.page import describe_measurement, render_text, write_page
 from tenfold.client.cli.command import command
 from tenfold.client.cli.output import Output
@@ -26,15 +26,39 @@ NAMES_OF_COMPARE = {"compare", "peers"}
 @command(app)
 def diff(
     output: Output,
-    a: Annotated[Path, typer.Argument(help="The first run: its JSON report, or its folder.")],
+    a: Annotated[Path, typer.Argument(help="The first run: its folder, or a benchmark's JSON report.")],
     b: Annotated[Path, typer.Argument(help="The run to compare with the first.")],
     out: OutOption = DEFAULT_OUT,
 ) -> None:
-    """Compare two runs of a benchmark, and show which differences exceed the noise.
+    """Compare two runs of a benchmark or of `chaos run`, and show in which figures the second is better or worse.
 
-    The page diff.html has the figures of both. The command warns if their hosts or options differ. A difference does
-    not change the exit code.
+    The command names the settings in which the runs differ, and the page diff.html has the figures of both. A
+    difference does not change the exit code.
     """
+    from tenfold.chaos.variants.runs import holds_experiments  # It imports the checkers, which benchmarks do not need.
+
+    if holds_experiments(a) and holds_experiments(b):
+        _diff_experiments(output, a, b, out)
+    elif holds_experiments(a) or holds_experiments(b):
+        experiment, other = (a, b) if holds_experiments(a) else (b, a)
+        raise invalid(str(other), f"is not a run of `chaos run`, as {experiment} is")
+    else:
+        _diff_benchmarks(output, a, b, out)
+
+
+def _diff_experiments(output: Output, a: Path, b: Path, out: Path) -> None:
+    from tenfold.bench.studies.diff import experiments
+    from tenfold.chaos.variants import report
+
+    results = experiments.compare_experiments(a, b)
+    out.mkdir(parents=True, exist_ok=True)
+    report.write_page(out / PAGE, results)
+    output.report(
+        {**experiments.to_document(results), "page": str(out / PAGE)}, report.render_text(results, out / PAGE)
+    )
+
+
+def _diff_benchmarks(output: Output, a: Path, b: Path, out: Path) -> None:
     run_a, run_b = read_run(a), read_run(b)
     name_a, name_b = run_a.description.benchmark, run_b.description.benchmark
     if name_a != name_b and {name_a, name_b} != NAMES_OF_COMPARE:
@@ -46,13 +70,13 @@ def diff(
         "a": _run_document(run_a),
         "b": _run_document(run_b),
         "warnings": result.warnings,
+        "changed_settings": find_changed_options(run_a, run_b),
         "differences": [
             {
                 "measurement": describe_measurement(row.a, row.b),
                 "a": _point_document(row.a),
                 "b": _point_document(row.b),
-                "verdict": row.verdict.value,
-                "exceeds_noise": row.exceeds_noise,
+                **describe_outcome(row.comparison),
             }
             for row in result.differences
         ],

@@ -1,51 +1,38 @@
 """Pair the points of two runs, A and B, and decide which differences exceed the noise.
 
-Two or three rounds often fail to overlap by chance, and a report has hundreds of points. So a difference counts only if
-the gap between the two ranges of rounds is wider than the *typical range* of that metric: the median over all its
-points, in the noisier run. Ranges and gaps are ratios, because noise grows with the figure.
+`chaos/base/comparison.py` has the rule. A report has hundreds of points, and some have a narrow range by chance. So the
+typical range of a metric is the median over all its points, in the noisier run.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from enum import StrEnum
 from statistics import median
 from typing import NamedTuple
 
 from tenfold.bench.harness.folders import Run
 from tenfold.bench.harness.host import BUSY_SHARE
-from tenfold.bench.harness.points import FAILURES, Point
+from tenfold.bench.harness.points import FAILURES, Document, Point, Settings
+from tenfold.bench.studies.diff.metrics import find_preference, list_results
+from tenfold.chaos.base.comparison import Comparison, Estimate, Scale, compare
+from tenfold.cluster.grouping import group_by_key
 
-GAP_RATIO_MIN = 1.1
-"""A host's speed drifts by this much between two runs, however steady the rounds of each are."""
 DELAYS = ("rtt_ms", "far_rtt_ms", "fsync_ms")
+OFFERED_RATES = ("offered_per_s", "rate_per_s")
+"""A benchmark chooses these itself. Figures at different rates say nothing about a setting."""
 LOAD_RATIO_MAX = 2.0
 REPORTED_OPTIONS = ("rounds", "seconds_per_cell", "only", "kills", "seed", "seconds", "replicas", "keys")
 """Fields that show some options of a report that has no `options`."""
 
 
-class Verdict(StrEnum):
-    """How B's figure compares with A's."""
-
-    HIGHER = "higher"
-    LOWER = "lower"
-    WITHIN_NOISE = "within noise"
-    EQUAL = "equal"
-    NOISE_UNKNOWN = "noise unknown"
-
-
 class Difference(NamedTuple):
-    """A point of each run. Their settings are the same, or differ only in the injected delays."""
+    """A point of each run. Their settings are the same, or differ only in what the user has changed."""
 
     a: Point
     b: Point
-    verdict: Verdict
-
-    @property
-    def exceeds_noise(self) -> bool:
-        return self.verdict in (Verdict.HIGHER, Verdict.LOWER)
+    comparison: Comparison
 
 
 class Diff(NamedTuple):
@@ -62,14 +49,17 @@ class Diff(NamedTuple):
 def compare_runs(a: Run, b: Run) -> Diff:
     warnings = [*_warn_of_failures(a, b), *_warn_of_hosts(a, b), *_warn_of_options(a, b)]
     a, b = _borrow_labels(a, b), _borrow_labels(b, a)
-    pairs = _pair_points(a.points, b.points)
-    ranges_a, ranges_b = _typical_ranges(a.points), _typical_ranges(b.points)
+    points_a, points_b = list_results(a), list_results(b)
+    pairs = _pair_points(points_a, points_b)
+    ranges_a, ranges_b = _typical_ranges(points_a), _typical_ranges(points_b)
     differences = []
     for point_a, point_b in pairs:
-        gap_min = max(GAP_RATIO_MIN, ranges_a.get(point_a.metric, 1), ranges_b.get(point_b.metric, 1))
-        differences.append(Difference(point_a, point_b, _decide(point_a, point_b, gap_min)))
-    only_a = _without(a.points, (point for point, _ in pairs))
-    only_b = _without(b.points, (point for _, point in pairs))
+        typical_ratio = max(ranges_a.get(point_a.metric, 1), ranges_b.get(point_b.metric, 1))
+        scale = Scale(find_preference(point_b, b), typical_ratio=typical_ratio)
+        comparison = compare(Estimate(point_a.value, point_a.spread), Estimate(point_b.value, point_b.spread), scale)
+        differences.append(Difference(point_a, point_b, comparison))
+    only_a = _without(points_a, (point for point, _ in pairs))
+    only_b = _without(points_b, (point for _, point in pairs))
     return Diff(a, b, differences, only_a, only_b, warnings)
 
 
@@ -83,17 +73,9 @@ def _typical_ranges(points: Sequence[Point]) -> dict[str, float]:
     return {metric: median(ratios) for metric, ratios in ranges.items()}
 
 
-def _decide(a: Point, b: Point, gap_min: float) -> Verdict:
-    if a.value == b.value:
-        return Verdict.EQUAL
-    if a.spread is None or b.spread is None:
-        return Verdict.NOISE_UNKNOWN
-    (low_a, high_a), (low_b, high_b) = a.spread, b.spread
-    if low_b > max(high_a, high_a * gap_min):  # A figure can be negative.
-        return Verdict.HIGHER
-    if low_a > max(high_b, high_b * gap_min):
-        return Verdict.LOWER
-    return Verdict.WITHIN_NOISE
+def describe_outcome(comparison: Comparison) -> Document:
+    """Return the fields of a difference in `--json` that say how B compares with A."""
+    return {"verdict": comparison.change, "exceeds_noise": comparison.is_apart, "rating": comparison.rating}
 
 
 # -- pairs -------------------------------------------------------------------------------------------------------------
@@ -107,7 +89,10 @@ def _borrow_labels(run: Run, other: Run) -> Run:
 
 
 def _pair_points(a: Sequence[Point], b: Sequence[Point]) -> list[tuple[Point, Point]]:
-    """Pair equal settings. A delay that only one run injected is paired with the other's own delay, or with none."""
+    """Pair equal settings, and then changed ones.
+
+    A delay that only one run injected is paired with the other's own delay, or with none.
+    """
     b_by_key = {point.key: point for point in b}
     pairs = [(point, b_by_key[point.key]) for point in a if point.key in b_by_key]
     unpaired_a, unpaired_b = _without(a, b), _without(b, a)
@@ -120,7 +105,34 @@ def _pair_points(a: Sequence[Point], b: Sequence[Point]) -> list[tuple[Point, Po
     for point in unpaired_b:
         if partner := _find_undelayed(point, a):
             pairs.append((partner, point))
-    return pairs
+    paired_a, paired_b = {point.key for point, _ in pairs}, {point.key for _, point in pairs}
+    across = _pair_across_changes(a, b)
+    return pairs + [pair for pair in across if pair[0].key not in paired_a or pair[1].key not in paired_b]
+
+
+def _pair_across_changes(a: Sequence[Point], b: Sequence[Point]) -> Iterator[tuple[Point, Point]]:
+    """Pair the points that differ only in changed settings, such as 3 replicas in A and 5 in B."""
+    measurements_b = group_by_key(((point.name, point.metric), point) for point in b)
+    for measurement, points_a in group_by_key(((point.name, point.metric), point) for point in a).items():
+        points_b = measurements_b.get(measurement, [])
+        if changed := _find_changed_settings(points_a, points_b):
+            partners = group_by_key((_other_settings(point, changed), point) for point in points_b)
+            for point in points_a:
+                yield from ((point, partner) for partner in partners.get(_other_settings(point, changed), ()))
+
+
+def _find_changed_settings(a: Sequence[Point], b: Sequence[Point]) -> set[str]:
+    """Return the settings of which one run has a single value, and the other only different ones."""
+    changed = set()
+    for name in {name for point in (*a, *b) for name, _ in point.settings}.difference(OFFERED_RATES):
+        values_a, values_b = ({dict(point.settings).get(name) for point in points} for points in (a, b))
+        if values_a.isdisjoint(values_b) and 1 in (len(values_a), len(values_b)):
+            changed.add(name)
+    return changed
+
+
+def _other_settings(point: Point, changed: Collection[str]) -> Settings:
+    return tuple((name, value) for name, value in point.settings if name not in changed)
 
 
 def _without(points: Sequence[Point], others: Iterable[Point]) -> list[Point]:
@@ -168,11 +180,20 @@ def _warn_of_options(a: Run, b: Run) -> list[str]:
             warnings.append(f"{label} is from 0.6.0 or earlier, which recorded only part of its options and its host.")
         elif options.get("--quick"):
             warnings.append(f"{label} was a quick trial, so only large differences show.")
-    if options_a is None or options_b is None:
-        options_a, options_b = _reported_options(a), _reported_options(b)
-    if changes := _describe_changes(options_a, options_b):
+    if changes := _describe_changes(*_comparable_options(a, b)):
         warnings.append(f"The options differ: {changes}.")
     return warnings
+
+
+def _comparable_options(a: Run, b: Run) -> tuple[Mapping[str, object], Mapping[str, object]]:
+    if a.description.options is None or b.description.options is None:
+        return _reported_options(a), _reported_options(b)
+    return a.description.options, b.description.options
+
+
+def find_changed_options(a: Run, b: Run) -> dict[str, list[str]]:
+    """Return the texts of A and B for each option in which they differ."""
+    return _find_changes(*_comparable_options(a, b))
 
 
 def _reported_options(run: Run) -> dict[str, object]:
@@ -185,10 +206,13 @@ def _reported_options(run: Run) -> dict[str, object]:
     return options
 
 
+def _find_changes(a: Mapping[str, object], b: Mapping[str, object]) -> dict[str, list[str]]:
+    """Return the texts of the entries that both runs recorded with different values."""
+    return {name: [format_option(a[name]), format_option(b[name])] for name in a if name in b and a[name] != b[name]}
+
+
 def _describe_changes(a: Mapping[str, object], b: Mapping[str, object]) -> str:
-    """Describe the entries that both runs recorded with different values."""
-    changed = [name for name in a if name in b and a[name] != b[name]]
-    return "; ".join(f"{name} is {format_option(a[name])} in A and {format_option(b[name])} in B" for name in changed)
+    return "; ".join(f"{name} is {in_a} in A and {in_b} in B" for name, (in_a, in_b) in _find_changes(a, b).items())
 
 
 def format_option(value: object) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import math
+from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -11,7 +11,8 @@ from tenfold.bench.harness.cluster import VALUE_BYTES
 from tenfold.bench.harness.folders import Run
 from tenfold.bench.harness.points import Point
 from tenfold.bench.harness.ratios import Figure
-from tenfold.bench.studies.diff.differences import Diff, Difference, Verdict, format_option
+from tenfold.bench.studies.diff.differences import Diff, Difference, format_option
+from tenfold.chaos.base.comparison import Change, Rating
 from tenfold.chaos.base.report.markup import Html, details, section, table
 from tenfold.chaos.base.report.page import CurveChart, Heading, Page
 from tenfold.client.cli.output import render_table
@@ -20,8 +21,6 @@ from tenfold.cluster.formats.counts import format_count
 COLUMNS = ("measurement", "metric", "A", "B", "B ÷ A", "B is")
 NUMBER_COLUMNS = ("A", "B", "B ÷ A")
 TERMINAL_ROWS_MAX = 20
-NOTABLE_RATIO = 2
-"""A figure without rounds, such as the count of slow puts, is listed if it has changed by this factor."""
 METRICS = {
     "p50_ms": "median ms",
     "p99_ms": "p99 ms",
@@ -39,20 +38,23 @@ SETTINGS = {
     "far_rtt_ms": "one follower {} ms away",
     "fsync_ms": "fsync {} ms slower",
     "data_mib": "{} MiB",
+    "election_timeout_ms": "election timeout {} ms",
 }
 UNMENTIONED_SETTINGS = {"callers": 1, "value_bytes": VALUE_BYTES, "transport": "grpc", "followers": "healthy"}
 METHOD = (
-    "The lowest and the highest round are in parentheses, or the 95% confidence interval for the median of a sample. "
-    "A difference exceeds the noise if the gap between the two ranges is wider than the typical range of that metric, "
-    "and than 10%. A host that was busier throughout one run also causes such differences."
+    "The lowest and the highest round are in parentheses, or the 95% confidence interval for the median of a larger "
+    "sample. A difference exceeds the noise if the gap between the two ranges is wider than the typical range of that "
+    "metric, and than 10%. A host that was busier throughout one run also causes such differences."
 )
 
 
 def describe_measurement(a: Point, b: Point) -> str:
     """Return a name such as "put, replicas 3, round trip 2 → 40 ms". Default settings are left out."""
     parts = [a.title] if a.name else []
-    for (name, value_a), (_, value_b) in zip(a.settings, b.settings, strict=True):
-        if (value_a or value_b) and value_a != UNMENTIONED_SETTINGS.get(name):
+    settings_a, settings_b = dict(a.settings), dict(b.settings)
+    for name in settings_a | settings_b:
+        value_a, value_b = settings_a.get(name, "default"), settings_b.get(name, "default")
+        if (value_a or value_b) and {value_a, value_b} != {UNMENTIONED_SETTINGS.get(name)}:
             values = " → ".join(str(value).removesuffix(".0") for value in dict.fromkeys((value_a, value_b)))
             parts.append(SETTINGS.get(name, name + " {}").format(values))
     return ", ".join(parts)
@@ -72,37 +74,37 @@ def _name_metric(point: Point) -> str:
 
 
 def _format_row(difference: Difference) -> list[str]:
-    a, b, verdict = difference
+    a, b, comparison = difference
     ratio = f"{_round(b.value) / _round(a.value):.2f}" if a.value else "-"
-    return [describe_measurement(a, b), _name_metric(a), _format_point(a), _format_point(b), ratio, verdict]
-
-
-def _ratio_of(difference: Difference) -> float:
-    lower, higher = sorted((abs(difference.a.value), abs(difference.b.value)))
-    return higher / lower if lower else math.inf
+    return [describe_measurement(a, b), _name_metric(a), _format_point(a), _format_point(b), ratio, comparison.text]
 
 
 def _largest_first(differences: Sequence[Difference]) -> list[Difference]:
-    return sorted(differences, key=_ratio_of, reverse=True)
+    return sorted(differences, key=lambda row: row.comparison.factor, reverse=True)
 
 
 def _group(diff: Diff) -> tuple[list[Difference], list[Difference], list[Difference]]:
     """Return the differences that exceed the noise, those whose noise is unknown, and the others."""
-    clear = [row for row in diff.differences if row.exceeds_noise]
-    unknown = [row for row in diff.differences if row.verdict is Verdict.NOISE_UNKNOWN]
-    others = [row for row in diff.differences if row.verdict in (Verdict.EQUAL, Verdict.WITHIN_NOISE)]
+    clear = [row for row in diff.differences if row.comparison.is_apart]
+    unknown = [row for row in diff.differences if row.comparison.change is Change.NOISE_UNKNOWN]
+    others = [row for row in diff.differences if row.comparison.change in (Change.EQUAL, Change.WITHIN_NOISE)]
     return _largest_first(clear), _largest_first(unknown), others
 
 
 def summarize(diff: Diff) -> str:
     if not diff.differences:
-        return "The runs have no measurement in common."
-    clear, unknown, others = _group(diff)
+        return "Nothing can be compared, because the runs have no measurement in common."
+    clear, unknown, _ = _group(diff)
     sentences = []
-    if clear or others:
-        total = format_count(len(clear) + len(others), "figure")
-        sentences.append(f"The difference exceeds the noise in {len(clear):,} of {total}.")
-    if unknown:
+    if with_rounds := [row for row in diff.differences if row.a.spread and row.b.spread]:
+        total = format_count(len(with_rounds), "figure")
+        sentences.append(f"The difference exceeds the noise in {len(clear):,} of {total} with rounds.")
+    else:
+        sentences.append("No figure has several rounds in both runs, so a difference cannot be told from noise.")
+    ratings = Counter(row.comparison.rating for row in clear)
+    if counts := [f"{rating} in {ratings[rating]:,}" for rating in Rating if ratings[rating]]:
+        sentences.append(f"B is {' and '.join(counts)}.")
+    if unknown and with_rounds:
         sentences.append(f"The noise is unknown for {format_count(len(unknown), 'changed figure')} without rounds.")
     if unpaired := len(diff.only_a) + len(diff.only_b):
         sentences.append(f"Only one of the runs has {format_count(unpaired, 'further figure')}.")
@@ -113,7 +115,7 @@ def render_text(diff: Diff, page_path: Path) -> str:
     """Return the warnings, the summary and the largest differences."""
     clear, unknown, _ = _group(diff)
     has_rounds = any(row.a.spread and row.b.spread for row in diff.differences)
-    notable = [row for row in unknown if not has_rounds or _ratio_of(row) >= NOTABLE_RATIO]
+    notable = [row for row in unknown if not has_rounds or row.comparison.is_notable]
     rows = [_format_row(row) for row in (*clear[:TERMINAL_ROWS_MAX], *notable[:TERMINAL_ROWS_MAX])]
     blocks = [
         f"A: {diff.a.path}\nB: {diff.b.path}",

@@ -94,6 +94,10 @@ class LineChart(msgspec.Struct, tag="lines", rename="camel"):
     series: list[Series]
     is_latency: bool = False
     """Whether the values are seconds, which get a logarithmic axis."""
+    bands: list[Span] | None = None
+    """Unless this is None, these bands are drawn instead of those of the run's faults."""
+    extent: list[float] = []
+    """Further values that the vertical axis must cover, so that several charts can have the same one."""
 
 
 class CurveChart(msgspec.Struct, tag="curves", rename="camel"):

@@ -29,6 +29,7 @@ from tenfold.chaos.selftest.checkers.result import CheckResult, Progress
 from tenfold.chaos.selftest.experiment.forecast import CHECKING
 from tenfold.chaos.selftest.experiment.options import Options
 from tenfold.chaos.selftest.history import (
+    History,
     read_history,
 )
 from tenfold.chaos.selftest.report import summary
@@ -73,14 +74,20 @@ async def describe_cluster(cluster: ClusterHandle) -> dict[str, object]:
     return {"nodes": cluster.nodes, "shards": data_shards, "replicas": replicas, "election_timeout_s": timeout_s}
 
 
-def check_run(directory: Path, progress: Progress, timeline: ClusterTimeline) -> CheckResult:
-    """Check the history in `directory`, and write the reports beside it."""
-    path = directory / HISTORY
-    progress(CHECKING)
+def read_checkable_history(path: Path) -> History:
+    """Read a history, with the model of its workload file if it has one. Raises HistoryError and OSError."""
     history = read_history(path)
     for name in filter(is_workload_file, workload_names(history.header)):
         with suppress(TenfoldError):  # The checker then reports that it lacks the model.
             history.model = load_model(Path(name))
+    return history
+
+
+def check_run(directory: Path, progress: Progress, timeline: ClusterTimeline) -> CheckResult:
+    """Check the history in `directory`, and write the reports beside it."""
+    path = directory / HISTORY
+    progress(CHECKING)
+    history = read_checkable_history(path)
     check = check_history(history, path)
     with counting_from(check.zero_s):
         summary.write_report(directory / REPORT, history, check, progress)

@@ -22,7 +22,7 @@ PAGE_WAITS_MAX = 500
 
 def lock_wait_lines(check: CheckResult) -> list[str]:
     """Return a table for the terminal with the longest waits, or nothing if the timeline has hit no holder."""
-    waits = _waits_of(check)
+    waits = waits_of(check)
     if not waits:
         return []
     longest = sorted(waits, key=_longest_first)[:TERMINAL_WAITS_MAX]
@@ -32,18 +32,18 @@ def lock_wait_lines(check: CheckResult) -> list[str]:
 
 
 def lock_waits_markdown(check: CheckResult) -> Iterator[str]:
-    if waits := _waits_of(check):
+    if waits := waits_of(check):
         yield from ["", f"## {TITLE}", "", INTRODUCTION, "", *markdown_table(COLUMNS, map(_row, waits))]
 
 
 def lock_waits_section(check: CheckResult) -> Html | None:
-    waits = _waits_of(check)
+    waits = waits_of(check)
     rows = list(map(_row, waits[:PAGE_WAITS_MAX]))
     rest = omission(len(rows), len(waits), "waits")
     return section(TITLE, INTRODUCTION, table(COLUMNS, rows, COLUMNS[1:-1]), rest) if waits else None
 
 
-def _waits_of(check: CheckResult) -> Sequence[LockWait]:
+def waits_of(check: CheckResult) -> Sequence[LockWait]:
     return getattr(check.workloads.get(LOCK_WORKLOAD), "lock_waits", ())
 
 

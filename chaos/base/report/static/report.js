@@ -23,10 +23,18 @@ function onReportClock(data) {
   return shifted;
 }
 
+/** A time chart whose vertical axis also covers the values in `extent`. */
+class LineChart extends TimeChart {
+  valuesToFit(series) {
+    return [...super.valuesToFit(series), ...this.data.extent];
+  }
+}
+
 function drawLines(container, chart) {
   const scale = chart.isLatency ? { formatValue: formatDuration, logarithmic: true } : {};
   const options = { label: chart.label, height: 190, empty: "No request was answered", ...scale };
-  new TimeChart(container, options).update(onReportClock({ ...wholeRun, series: chart.series }));
+  const data = { ...wholeRun, series: chart.series, bands: chart.bands ?? report.bands, extent: chart.extent };
+  new LineChart(container, options).update(onReportClock(data));
 }
 
 function rangeAt(series, position) {

@@ -2,6 +2,7 @@
 
 import csv
 import json
+import lzma
 import random
 from importlib.metadata import version
 from pathlib import Path
@@ -10,12 +11,15 @@ import pytest
 
 from tenfold import compose
 from tenfold.bench.harness.folders import read_run
+from tenfold.bench.harness.points import Rows
 from tenfold.bench.harness.ratios import Figure
 from tenfold.bench.harness.report import Report
 from tenfold.bench.harness.targets import ratio_at_least
 from tenfold.bench.studies.diff.differences import compare_runs
+from tenfold.chaos.selftest.experiment import Options
 from tenfold.client.cli.output import Exit, Output, run_app
 from tests.bench.studies.replication.model import ideal_ms, run
+from tests.chaos.variants.recorded import record
 
 __all__ = ["run"]
 
@@ -38,8 +42,8 @@ def diff(tmp_path, capsys):
 def keep(tmp_path):
     """Publish a report with these fields, and return the folder of its run."""
 
-    def keep(name, **fields):
-        Report(name, fields, []).publish(Output(json_wanted=False), tmp_path)
+    def keep(name, index=None, **fields):
+        Report(name, fields, [], points=index).publish(Output(json_wanted=False), tmp_path)
         return Path(json.loads((tmp_path / f"{name}.json").read_text())["folder"])
 
     return keep
@@ -102,8 +106,8 @@ def test_noise_alone_rarely_counts_as_a_difference(keep, rounds, false_alarms_ma
         return read_run(keep("x", rows=[{"ms": row.median, "rounds_ms": row.to_document()} for row in figures]))
 
     same, slower = (compare_runs(noisy_run(1), noisy_run(scale)).differences for scale in (1, 3))
-    assert sum(row.exceeds_noise for row in same) <= false_alarms_max
-    assert sum(row.exceeds_noise for row in slower) >= 95
+    assert sum(row.comparison.is_apart for row in same) <= false_alarms_max
+    assert sum(row.comparison.is_apart for row in slower) >= 95
 
 
 @pytest.mark.parametrize(("rounds", "verdict"), [(1, "noise unknown"), (6, "higher")])
@@ -112,7 +116,7 @@ def test_targets_and_samples_have_a_known_noise_only_with_enough_rounds(keep, ro
         target = ratio_at_least("ratio", 1, "ours", "theirs", [{"ours": value, "theirs": 1}] * rounds)
         return read_run(keep("x", findings=[target.to_document()], gaps_ms=[value] * rounds))
 
-    assert [row.verdict for row in compare_runs(measured(1), measured(2)).differences] == [verdict] * 2
+    assert [row.comparison.change for row in compare_runs(measured(1), measured(2)).differences] == [verdict] * 2
 
 
 def test_another_host_is_a_warning_and_names_stay_text(keep, diff, tmp_path):
@@ -160,3 +164,65 @@ def test_a_released_target_without_a_label_is_paired_by_its_name(keep, diff, tmp
     (tmp_path / "old.json").write_text(json.dumps({"benchmark": "compare", "machine": {}, "findings": [target]}))
     (row,) = diff(tmp_path / "old.json", new, "--json")["differences"]
     assert row["a"]["name"] == row["b"]["name"] == read_csv(new)[0]["name"] == "Keys: a ÷ b"
+
+
+def ratings(result):
+    return {(row["measurement"], row["a"]["metric"]): row["rating"] for row in result["differences"]}
+
+
+def test_the_changed_setting_is_paired_and_rated(keep, diff):
+    def failover(timeout_ms):
+        waits_ms = [2 * timeout_ms + extra for extra in (0, 10, 20)]
+        row = {"fault": "pause", "election_timeout_ms": timeout_ms, "seconds": 2, "waits_ms": waits_ms}
+        index = {"faults": Rows(("$fault",), ("election_timeout_ms",)), "kills": Rows()}
+        return keep("failover", index, faults=[row], kills=0, options={"--election-timeout": f"{timeout_ms}ms"})
+
+    result = diff(failover(800), failover(300), "--json")
+    assert ratings(result) == {("faults, pause, waits_ms, election timeout 800 → 300 ms", "median"): "better"}
+    assert result["changed_settings"] == {"--election-timeout": ["800ms", "300ms"]}
+
+
+def test_replicas_are_paired_only_at_equal_rates(keep, diff):
+    def load(replicas, rates, **settings):
+        ranges = {"served_per_s": [900 / replicas, 901 / replicas]}
+        cluster = {**settings, "replicas": replicas}
+        rows = [{**cluster, "offered_per_s": rate, "served_per_s": 900 / replicas, "ranges": ranges} for rate in rates]
+        return keep("load", {"points": Rows((), (*cluster, "offered_per_s"), ("served_per_s",))}, points=rows)
+
+    result = diff(load(3, [400, 800]), load(5, [400, 700], nodes=7), "--json")
+    assert ratings(result) == {("replicas 3 → 5, 400 offered a second, nodes default → 7", "served_per_s"): "worse"}
+    assert "Nothing can be compared" in diff(load(3, [800]), load(5, [700]))
+
+
+def test_options_that_a_report_repeats_give_no_headline(keep, diff):
+    text = diff(keep("x", kills=0, pause_ms=1), keep("x", kills=0, partition_ms=1))
+    assert "Nothing can be compared" in text and "exceeds the noise" not in text
+
+
+def test_two_repeated_experiments_are_compared_like_variants(diff, tmp_path):
+    for replicas, outage_s in ((3, 8), (5, 0.3)):
+        for seed in (1, 2):
+            folder = tmp_path / "both" / f"replicas-{replicas}" / f"run-{seed}"
+            record(Options(replicas=replicas, seed=seed), folder, outage_s=outage_s + seed / 100)
+    a, b = tmp_path / "both/replicas-3", tmp_path / "both/replicas-5"
+    result = diff(a, b, "--json")
+    assert ratings(result)["longest outage", "max_unavailable_ms"] == "better"
+    assert result["changed_settings"] == {"replicas": ["3", "5"]}
+    assert "looks better, noise unknown" in diff(a / "run-1", b / "run-1/history.jsonl")
+    assert f"name one of them: {a}, {b}" in diff(tmp_path / "both", b, exit_code=Exit.USAGE)
+
+
+def test_what_is_no_experiment_is_not_compared_with_one(keep, diff, tmp_path):
+    record(Options(), tmp_path / "a", outage_s=1)
+    assert "is not a run of `chaos run`" in diff(keep("x"), tmp_path / "a", exit_code=Exit.USAGE)
+    (tmp_path / "b.jsonl").write_text("{}")
+    assert "is not the history of an experiment" in diff(tmp_path / "a", tmp_path / "b.jsonl", exit_code=Exit.USAGE)
+
+
+@pytest.mark.long
+def test_experiments_of_earlier_releases_are_compared(diff, tmp_path):
+    for release in ("0_6_0", "0_11_0"):
+        packed = Path(__file__).parents[3] / "process" / f"release_{release}" / "history.jsonl.xz"
+        (tmp_path / f"{release}.jsonl").write_bytes(lzma.decompress(packed.read_bytes()))
+    result = diff(tmp_path / "0_6_0.jsonl", tmp_path / "0_11_0.jsonl", "--json")
+    assert {"max_unavailable_ms", "p50_during_ms"} <= {metric for _, metric in ratings(result)}
