@@ -97,6 +97,10 @@ class Liveness:
             return True
         return silent_s < self.thresholds.congested_s and self.running_s() < self._contacts[node].congested_until
 
+    def is_connected(self, node: str) -> bool:
+        """Return whether a frame of the peer has arrived since its connection last broke."""
+        return node in self._contacts and self._contacts[node].is_connected
+
     def is_gone(self, node: str, *, since_s: float) -> bool:
         """Return whether a peer is gone, judging only by its silence after the running time `since_s`."""
         return min(self.silent_s(node), self.running_s() - since_s) > self.thresholds.gone_s

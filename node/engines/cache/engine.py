@@ -9,7 +9,7 @@ from tenfold.node.engines.cache.durable.forwarding import Forwarder
 from tenfold.node.engines.cache.durable.service import DurableService
 from tenfold.node.engines.cache.environment import MAINTENANCE_INTERVAL_S, Environment
 from tenfold.node.engines.cache.holdings import CacheHoldings
-from tenfold.node.engines.cache.sharding.broadcast import publish_notifications
+from tenfold.node.engines.cache.sharding.broadcast import publish_notifications, report_lost_notifications
 from tenfold.node.engines.cache.sharding.executor import LocalExecutor
 from tenfold.node.engines.cache.sharding.handover import Handover
 from tenfold.node.engines.cache.sharding.leader_table import LeaderTable
@@ -41,6 +41,7 @@ class CacheEngine:
         self.holdings = CacheHoldings(env, self.router, self.forwarder)
         # These events go from an earlier part to a later one.
         env.memory.notifier.publish = partial(publish_notifications, self.links)
+        env.memory.notifier.report_lost = partial(report_lost_notifications, self.links)
         self.links.on_refused = self.leaders.refresh_leaders
         self.handover.on_retired = self.router.forget_route
 

@@ -29,6 +29,8 @@ FEATURE_TRACKING = "redis client tracking"
 """Announced in the same way. A node without it does not report the keys that change."""
 FEATURE_HANDOVER_PARTS = "redis handover of all types in parts"
 """Announced in the same way. A node without it cannot join the parts of a stream or of a hash with expiring fields."""
+FEATURE_CONFIRMATIONS = "redis confirmations"
+"""Announced in the same way. A node without it neither confirms its messages nor watches other publishers."""
 
 
 class RedisMachine:

@@ -9,9 +9,10 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
-from tenfold.node.engines.cache.commands.glob import GlobSet
+from tenfold.node.engines.cache.commands.glob import GlobSet, may_match_prefix
+from tenfold.node.engines.cache.memory.events import KEYEVENT_PREFIX, KEYSPACE_PREFIX
 from tenfold.node.engines.cache.reply import Context
 from tenfold.node.engines.cache.resp import OK_REPLY, RESP2, encode
 
@@ -33,8 +34,15 @@ class Subscriber(Protocol):
         """Close the connection."""
 
 
+class RedirectTarget(NamedTuple):
+    """A client that gets the invalidations of tracking clients on other `nodes`. Their gaps name `channel`."""
+
+    channel: bytes
+    nodes: set[str]
+
+
 class Channels:
-    """The subscribers that are connected to this node."""
+    """The subscribers that are connected to this node. The target of a redirect counts as one."""
 
     def __init__(self, monotonic: Callable[[], float]) -> None:
         self._monotonic = monotonic
@@ -47,6 +55,13 @@ class Channels:
         self._patterns = GlobSet()
         self._shard_channel_counts: Counter[Subscriber] = Counter()
         self._subscribed_at: dict[Subscriber, float] = {}
+        self._redirect_targets: dict[Subscriber, RedirectTarget] = {}
+        self.on_use: Callable[[], None] = lambda: None
+        """Called for each new subscription or redirect."""
+
+    @property
+    def is_in_use(self) -> bool:
+        return bool(self.subscriptions or self._redirect_targets)
 
     def subscriptions_of(self, subscriber: Subscriber) -> dict[Subscription, None]:
         """Return a subscriber's subscriptions as an ordered set, which the caller must not change."""
@@ -71,6 +86,12 @@ class Channels:
         self._subscribers[kind].setdefault(name, {})[subscriber] = None
         self.subscriptions.setdefault(subscriber, {})[kind, name] = None
         self._subscribed_at.setdefault(subscriber, self._monotonic())
+        self.on_use()
+
+    def add_redirect(self, target: Subscriber, channel: bytes, node: str) -> None:
+        """Record that `node` sends invalidations to a client, for as long as that stays connected."""
+        self._redirect_targets.setdefault(target, RedirectTarget(channel, set())).nodes.add(node)
+        self.on_use()
 
     def unsubscribe(self, subscriber: Subscriber, kind: bytes, name: bytes) -> None:
         """End a subscription, if it exists."""
@@ -93,13 +114,30 @@ class Channels:
         for kind, name in list(self.subscriptions_of(subscriber)):
             self.unsubscribe(subscriber, kind, name)
 
+    def forget(self, subscriber: Subscriber) -> None:
+        """Remove a client whose connection has ended."""
+        self.unsubscribe_all(subscriber)
+        self._redirect_targets.pop(subscriber, None)
+
     def disconnect_all(self) -> None:
         """Disconnect every subscriber, which is the only way to tell it that it misses messages."""
-        self._disconnect(list(self.subscriptions))
+        self._disconnect(list(self.subscriptions | self._redirect_targets))
+
+    def disconnect_redirects_from(self, node: str) -> None:
+        self._disconnect([target for target, redirect in self._redirect_targets.items() if node in redirect.nodes])
+
+    def disconnect_keyspace_subscribers(self) -> None:
+        self._disconnect(
+            [
+                subscriber
+                for subscriber, subscriptions in self.subscriptions.items()
+                if any(map(_may_get_notifications, subscriptions))
+            ]
+        )
 
     def _disconnect(self, subscribers: Iterable[Subscriber]) -> None:
         for subscriber in subscribers:
-            self.unsubscribe_all(subscriber)
+            self.forget(subscriber)
             subscriber.close()
 
     async def on_missed(self, context: Context, age_ms: bytes, *channels: bytes) -> bytes:
@@ -110,6 +148,8 @@ class Channels:
             concerned |= {subscriber: None for subscriber, _ in self._receivers(channel)}
             concerned |= self._subscribers[SHARD_CHANNEL].get(channel, {})
         self._disconnect([subscriber for subscriber in concerned if self._subscribed_at[subscriber] <= published_at])
+        targets = self._redirect_targets.items()
+        self._disconnect([target for target, redirect in targets if not channels or redirect.channel in channels])
         return OK_REPLY
 
     def _receivers(self, channel: bytes) -> list[tuple[Subscriber, list[bytes]]]:
@@ -149,3 +189,11 @@ class Channels:
     async def on_list(self, context: Context, kind: bytes) -> bytes:
         """Handle `_SUBSCRIPTIONS`: return each channel or pattern of a kind with its number of subscribers."""
         return encode([[name, len(subscribers)] for name, subscribers in self._subscribers[kind].items()], RESP2)
+
+
+def _may_get_notifications(subscription: Subscription) -> bool:
+    kind, name = subscription
+    prefixes = (KEYSPACE_PREFIX, KEYEVENT_PREFIX)
+    if kind == PATTERN:
+        return any(may_match_prefix(name, prefix) for prefix in prefixes)
+    return kind == CHANNEL and name.startswith(prefixes)

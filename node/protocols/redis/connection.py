@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import cached_property
 
 from tenfold.cluster.access.credential import Credential
@@ -51,6 +51,7 @@ class Clients:
         self._engine = engine
         self.connections: dict[int, Connection] = {}  # by id
         self.trackers: dict[Connection, Tracker] = {}
+        self.on_tracker_disconnected: Callable[[Connection, Tracker], None] = lambda connection, tracker: None
         self._last_serial = 0
         self.started_at = engine.env.monotonic()
         self.run_id = engine.env.random.randbytes(20).hex()
@@ -158,10 +159,12 @@ class Connection:
     def on_disconnected(self) -> None:
         """Unregister the client, add up its counters, and end its subscriptions and its session."""
         self.clients.connections.pop(self.id, None)
+        if self.tracker is not None:
+            self.clients.on_tracker_disconnected(self, self.tracker)
         self.stop_tracking()
         self.clients.closed_totals.update(self.totals())
         self._revocation.follow(None)
-        self.channels.unsubscribe_all(self)
+        self.channels.forget(self)
         self.session.disconnected()
 
     def close(self) -> None:

@@ -35,8 +35,9 @@ from tenfold.node.protocols.redis import client_commands, keyspace_commands
 from tenfold.node.protocols.redis.channels import Channels
 from tenfold.node.protocols.redis.connection import Clients, Connection
 from tenfold.node.protocols.redis.dispatch import CONNECTION_COMMANDS, Dispatcher
-from tenfold.node.protocols.redis.invalidations import INVALIDATE, LOCATE, Invalidations
+from tenfold.node.protocols.redis.invalidations import INVALIDATE, LOCATE, REDIRECT, Invalidations
 from tenfold.node.protocols.redis.native import NativeServer
+from tenfold.node.protocols.redis.publishers import CONFIRM, FAREWELL, Publishers
 from tenfold.node.protocols.redis.reset import RedisReset
 
 PLAINTEXT_REFUSAL = b"-ERR %b\r\n" % REQUIRES_TLS
@@ -47,7 +48,12 @@ HANDOVER_S = 5.0
 
 
 def internal_commands(
-    engine: CacheEngine, clients: Clients, channels: Channels, scripts: ScriptCache, invalidations: Invalidations
+    engine: CacheEngine,
+    clients: Clients,
+    channels: Channels,
+    scripts: ScriptCache,
+    invalidations: Invalidations,
+    publishers: Publishers,
 ) -> dict[bytes, InternalCommand]:
     """Return the handler of each command that nodes send each other, by the command's name.
 
@@ -59,10 +65,12 @@ def internal_commands(
         b"_ALL": partial(shard_operations.run_on_shard, engine),
         change_feed.POLL: change_reports.on_poll,
         b"_CLIENTS": partial(client_commands.on_list, clients),
+        CONFIRM: publishers.on_confirm,
         DELIVERY: engine.durable.report_delivery,
         DELIVERY_QUERY: engine.durable.was_delivered,
         b"_EVAL": partial(isolation.evaluate_for_peer, engine),
         b"_EXEC": partial(multi_exec.on_exec, engine),
+        FAREWELL: publishers.on_farewell,
         b"_FREE": partial(locks.on_unlock, engine),
         b"_GIVE": engine.handover.on_hand_over,
         INVALIDATE: invalidations.on_invalidate,
@@ -79,6 +87,7 @@ def internal_commands(
         b"_NOTIFY": channels.on_notify,
         b"_PUBLISH": channels.on_publish,
         b"_RECEIVERS": channels.on_count_receivers,
+        REDIRECT: invalidations.on_redirect,
         RELOAD: scripts.config.on_reload,
         b"_SCRIPT": scripts.on_load,
         b"_SCRIPT_FLUSH": scripts.on_flush,
@@ -101,13 +110,15 @@ class RedisServer:
         engine = self.engine = CacheEngine(host)
         self.clients = Clients(engine, host.node.request_hook("redis"))
         self.channels = Channels(engine.env.monotonic)
+        self.publishers = Publishers(engine, self.channels, self.clients.run_id.encode())
+        self.channels.on_use = self.publishers.start
         config = SharedConfig(engine, client)
         self._scripts = ScriptCache(engine.links, config)
         self._invalidations = Invalidations(engine, self.clients)
         self._settings_watch = SettingsWatch(engine, client, config)
         self._maintenance: asyncio.Task[None] | None = None
         engine.links.internal_commands |= internal_commands(
-            engine, self.clients, self.channels, self._scripts, self._invalidations
+            engine, self.clients, self.channels, self._scripts, self._invalidations, self.publishers
         )
 
     async def start(self) -> None:
@@ -140,6 +151,7 @@ class RedisServer:
         if self._maintenance is not None:
             self._maintenance.cancel()
         self._settings_watch.cancel()
+        self.publishers.close()
         self.engine.durable.close()
         self.engine.executor.scripts.close()
 
@@ -160,6 +172,7 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
             listener.close()
         await _drain_clients(server.clients)
         await _wait_for_handover(engine)
+        await server.publishers.say_farewell()
         server.close()
 
     return stop

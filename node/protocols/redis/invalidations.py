@@ -4,8 +4,8 @@ A `ChangeFollower` supplies the cluster's changes, and each client's `Tracker` s
 invalidation lists keys, or is null if the client must empty its whole cache.
 
 With REDIRECT, another client gets the invalidations. All nodes share one port, so that client is usually on another
-node, which gets them as `_INVALIDATE id invalidations`. If they may have been lost, the tracking client is
-disconnected.
+node, which gets them as `_INVALIDATE id invalidations`. If they may have been lost, both clients are disconnected,
+because a program usually watches only the second. `_REDIRECT id node` tells its node on which other node it depends.
 """
 
 from __future__ import annotations
@@ -19,8 +19,9 @@ from tenfold.node.engines.cache.change_feed import HEARTBEAT_S, Changes
 from tenfold.node.engines.cache.change_follower import ChangeFollower
 from tenfold.node.engines.cache.engine import CacheEngine
 from tenfold.node.engines.cache.errors import RedisError
+from tenfold.node.engines.cache.machine import FEATURE_CONFIRMATIONS
 from tenfold.node.engines.cache.reply import Context, PendingReply
-from tenfold.node.engines.cache.resp import RESP2, RESP3, decode, encode
+from tenfold.node.engines.cache.resp import OK_REPLY, RESP2, RESP3, decode, encode
 from tenfold.node.engines.cache.sharding.broadcast import broadcast
 from tenfold.node.protocols.redis.access import SERVICE
 from tenfold.node.protocols.redis.connection import Clients, Connection
@@ -28,6 +29,7 @@ from tenfold.node.protocols.redis.tracker import Redirect, Tracker
 
 INVALIDATE = b"_INVALIDATE"
 LOCATE = b"_LOCATE"
+REDIRECT = b"_REDIRECT"
 CHANNEL = b"__redis__:invalidate"
 """A RESP2 client gets invalidations as messages of this channel."""
 OVERTAKE_AFTER_S = 0.1
@@ -43,6 +45,12 @@ class Invalidations:
         self._engine = engine
         self._clients = clients
         self.follower = ChangeFollower(engine, self._deliver, lambda: bool(clients.trackers))
+        clients.on_tracker_disconnected = self._end_redirect
+
+    def _end_redirect(self, connection: Connection, tracker: Tracker) -> None:
+        """Empty the target's cache. This node may have closed the connection, which its client has yet to notice."""
+        if tracker.redirect is not None:
+            self._send(connection, tracker, [None])
 
     async def _deliver(self, changes: Changes) -> None:
         """Invalidate the changed keys. This waits briefly for redirects, because writers wait for this call."""
@@ -82,6 +90,8 @@ class Invalidations:
             has_target = decode(await self._engine.links.call_node(target.node, Context(), args))
         except (ConnectionError, RedisError):
             connection.close()
+            links = self._engine.links
+            links.missed_messages.note(target.node, [_gap_channel(target.client_id)], links.env.monotonic())
             return
         if not has_target:
             tracker.is_redirect_broken = True
@@ -94,6 +104,19 @@ class Invalidations:
         if target is not None and (target.context.proto == RESP3 or target.channels.subscriptions_of(target)):
             _push(target, msgpack.decode(invalidations))
         return encode(int(target is not None), RESP2)
+
+    async def announce(self, target: Redirect) -> None:
+        """Tell the node of a target that this one redirects to it. Raises RedisError or ConnectionError."""
+        own_name = self._engine.env.node_id
+        if target.node != own_name and self._engine.env.peers.supports(target.node, FEATURE_CONFIRMATIONS):
+            args = [REDIRECT, b"%d" % target.client_id, own_name.encode()]
+            await self._engine.links.call_node(target.node, Context(), args)
+
+    async def on_redirect(self, context: Context, client_id: bytes, node: bytes) -> bytes:
+        """Handle `_REDIRECT`."""
+        if (target := self._clients.connections.get(int(client_id))) is not None:
+            target.channels.add_redirect(target, _gap_channel(target.id), node.decode())
+        return OK_REPLY
 
     async def locate(self, connection: Connection, client_id: int) -> Redirect | None:
         """Return the client with this id on any node. A named credential finds only its own clients."""
@@ -109,6 +132,11 @@ class Invalidations:
         if client is not None and user and (client.credential is None or client.credential.name.encode() != user):
             client = None
         return encode(None if client is None else self._engine.env.node_id.encode(), RESP2)
+
+
+def _gap_channel(client_id: int) -> bytes:
+    """Return the name under which a gap in the invalidations for one client is reported."""
+    return b"%b:%d" % (CHANNEL, client_id)
 
 
 def _readable(connection: Connection, invalidations: list[Invalidation]) -> list[Invalidation]:

@@ -42,6 +42,8 @@ async def set_tracking(connection: Connection, switch: bytes, words: Sequence[by
     if options.skips_own_writes and not connection.durable:
         raise error("NOLOOP of CLIENT TRACKING is supported only in a durable database")
     connection.engine.env.require_upgraded_nodes("CLIENT TRACKING", FEATURE_TRACKING)
+    if options.redirect is not None:
+        await invalidations.announce(options.redirect)
     await invalidations.follower.start()
     tracker = connection.tracker or Tracker(mode)
     tracker.mode = mode

@@ -85,6 +85,12 @@ class GlobSet:
         return globs
 
 
+def may_match_prefix(glob: bytes, prefix: bytes) -> bool:
+    """Return False only if a pattern matches no name that begins with `prefix`."""
+    literal = _literal_prefix(glob)
+    return literal.startswith(prefix) or (literal != glob and prefix.startswith(literal))
+
+
 def _literal_prefix(glob: bytes) -> bytes:
     """Return what precedes a pattern's first special character."""
     return re.split(rb"[*?\[\\]", glob, maxsplit=1)[0]

@@ -134,8 +134,10 @@ class Database:
         self.closed = True
         self._commit_task.cancel()
         self.waiters.dismiss_all()
-        if self.space.committing is not None:
-            self.space.committing.end(LeadershipLost)
+        if (batch := self.space.committing) is not None:
+            batch.end(LeadershipLost)
+            if batch.notifications:  # The next leader may commit the batch, but does not know its events.
+                self.space.notifier.report_lost(batch.notifications)
         self.space.open_batch.end(LeadershipLost)
         self._env.spawn(self._release_memory())
 

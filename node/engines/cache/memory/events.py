@@ -9,6 +9,8 @@ from tenfold.node.engines.cache.errors import error
 
 Message = tuple[bytes, bytes]
 """A channel and what is published on it."""
+KEYSPACE_PREFIX = b"__keyspace@"
+KEYEVENT_PREFIX = b"__keyevent@"
 
 
 class EventClass(StrEnum):
@@ -57,6 +59,8 @@ class Notifier:
         """Whether any event is published. Commands look at nothing else while it is false."""
         self.publish: Callable[[list[Message]], None] = lambda messages: None
         """Sends messages to the subscribers on all nodes, in order."""
+        self.report_lost: Callable[[list[Message]], None] = lambda messages: None
+        """Disconnects the subscribers of messages that may be due, but cannot be published."""
         self.changed_keys: dict[bytes, None] | None = None
         """Collects the keys that the running command changes (see `commands/notifications.py`). An ordered set."""
         self._letters = ""
@@ -80,7 +84,7 @@ class Notifier:
         """
         messages = []
         if self.includes(event_class) and KEYSPACE_CHANNELS in self._letters:
-            messages.append((b"__keyspace@%d__:%b" % (db, key), name))
+            messages.append((b"%b%d__:%b" % (KEYSPACE_PREFIX, db, key), name))
         if self.includes(event_class) and KEYEVENT_CHANNELS in self._letters:
-            messages.append((b"__keyevent@%d__:%b" % (db, name), key))
+            messages.append((b"%b%d__:%b" % (KEYEVENT_PREFIX, db, name), key))
         return messages

@@ -15,7 +15,7 @@ from tenfold.node.engines.cache.memory.events import Message
 from tenfold.node.engines.cache.reply import Context
 from tenfold.node.engines.cache.resp import decode
 from tenfold.node.engines.cache.sharding.links import Links
-from tenfold.node.engines.cache.sharding.missed_messages import Delivery
+from tenfold.node.engines.cache.sharding.missed_messages import MISSED, Delivery
 
 LIVENESS_POLL_S = 0.1
 """How often a broadcast checks whether the nodes that it waits for are still responding."""
@@ -77,6 +77,14 @@ def publish_notifications(links: Links, messages: list[Message]) -> None:
     channels = words[::2]
     for node in _reachable_peers(links, channels):  # A node without heartbeats may be busy, or have a full disk.
         links.link(node).send(Context(), [b"_NOTIFY", *words], Delivery(links.missed_messages, node, channels))
+
+
+def report_lost_notifications(links: Links, messages: list[Message]) -> None:
+    """Disconnect the subscribers of notifications whose write may be committed, but which nobody will publish."""
+    channels = [channel for channel, _ in messages]
+    links.env.spawn(links.internal_commands[MISSED](Context(), b"0", *channels))
+    for node in links.env.peers.members():
+        links.missed_messages.note(node, channels, links.env.monotonic())
 
 
 async def publish_to_shard_channel(links: Links, channel: bytes, message: bytes) -> int:

@@ -3,6 +3,8 @@
 Redis delivers every message to a subscriber for as long as it is connected, so a subscriber that may have missed one
 must be disconnected. `_MISSED age_ms [channel ...]` says that the last such message was published `age_ms` ago. Without
 channels, it concerns all. A node of release 0.8.0 answers it with an error, which is ignored.
+
+A node that dies takes its gaps with it. `protocols/redis/publishers.py` covers that on the subscribers' side.
 """
 
 from __future__ import annotations
@@ -47,6 +49,11 @@ class MissedMessages:
             if gap.channel_bytes <= CHANNEL_BYTES_MAX and channel not in gap.channels:
                 gap.channels.add(channel)
                 gap.channel_bytes += len(channel)
+
+    def has_unreported_gap(self, node: str) -> bool:
+        """Return whether `node` has yet to acknowledge the report of a gap."""
+        gap = self._gaps.get(node)
+        return gap is not None and (gap.report is None or gap.report.reply in (None, *UNDELIVERED))
 
     def report(self, link: PeerLink) -> None:
         """Tell a link's node of its gap, if it has one. Call this periodically, because the report can be lost too."""
