@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any
 
@@ -23,6 +24,7 @@ from tenfold.node.engines.cache.persistence.ordering import WriteOrdering
 from tenfold.node.engines.cache.persistence.store import BoundStore
 from tenfold.node.engines.cache.persistence.write_buffer import WriteBuffer
 from tenfold.node.engines.cache.sharding.handover import Handover
+from tenfold.node.protocols.redis.channels import Channels, Subscriber
 from tenfold.proto.gen.txn_pb2 import Txn, TxnOp
 
 ORIGINAL_GET = Cache.get
@@ -131,6 +133,11 @@ async def outages_read_as_misses(cache: Cache, key: Key, **options: Any) -> byte
     with suppress(TenfoldError):
         return await ORIGINAL_GET(cache, key, **options)
     return None
+
+
+@plant(Channels, "_disconnect", found_by="cache-long-calls", faults="partition")
+def subscribers_miss_messages_silently(channels: Channels, subscribers: Iterable[Subscriber]) -> None:
+    """A subscriber stays connected although a message has not reached its node."""
 
 
 BUGS = collect_bugs(vars())

@@ -1,4 +1,4 @@
-"""The journeys of the cache: reads of many keys, and loaders that run through a disruption."""
+"""The journeys of the cache: reads of many keys, loaders that run through a disruption, and subscribers."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from contextlib import suppress
 from tenfold.chaos.selftest.scenarios.call import Call
 from tenfold.chaos.selftest.scenarios.journey import STEP_S, Journey
 from tenfold.chaos.selftest.scenarios.scenario import journeys, long_calls
+from tenfold.chaos.selftest.services.cache.pushes import follow_channel
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
 
 DURABLE = 0
@@ -157,5 +158,9 @@ async def share_loader(journey: Journey) -> None:
         await journey.pause()
 
 
-LONG_CALLS = long_calls("cache", "A loader that runs through a fault undoes no write.", bug="outages-read-as-misses")
-JOURNEYS = journeys(LONG_CALLS, read_many, load_during_changes, share_loader)
+LONG_CALLS = long_calls(
+    "cache",
+    "A loader that runs through a fault undoes no write, and a subscriber gets every message or is disconnected.",
+    bug="outages-read-as-misses",
+)
+JOURNEYS = journeys(LONG_CALLS, read_many, load_during_changes, share_loader, follow_channel)

@@ -84,7 +84,7 @@ INVALIDATED = cache_guarantee(
 NOT_CHECKED = (
     "The elements of a blocking pop return if its reply cannot be written.",
     "A write-back database loses only writes that a dead or deposed leader had not replicated.",
-    "Keyspace notifications and the invalidations of client-side caching arrive across a failover.",
+    "Keyspace notifications and invalidations arrive across a failover. Only the workload `connected` checks that.",
     "`load` calls its loader in one program at a time.",
 )
 

@@ -10,15 +10,12 @@ import itertools
 import re
 from collections.abc import Sequence
 
-from hiredis import ReplyError
-
 from tenfold.chaos.selftest.scenarios.journey import Journey
 from tenfold.chaos.selftest.scenarios.scenario import Violated, is_outage
 from tenfold.chaos.selftest.scenarios.steps import POLL_S, POLLS_MAX
-from tenfold.chaos.selftest.workloads.generic.redis_pool import redis_pool
-from tenfold.client.cache.connection import READ_BYTES, REPLY_TIMEOUT_S, Connection, RedisCommand, RedisReply, pack
+from tenfold.chaos.selftest.services.cache.pushes import PushConnection
+from tenfold.client.cache.connection import RedisCommand, RedisReply
 from tenfold.cluster.errors import TenfoldError
-from tenfold.extensions.connected.checks.connected.leadership import confirmed_term, has_kept_leader
 from tenfold.extensions.connected.checks.connected.pair import Change, Pair
 
 DATABASE = 1
@@ -34,13 +31,12 @@ class _Subscriber(Pair):
 
     def __init__(self, journey: Journey) -> None:
         super().__init__(journey)
-        self.shard = self.rng.randint(1, journey.stage.shards)
-        self.tag = journey.name_in(self.shard, "")
+        self.tag = journey.name_in(self.rng.randint(1, journey.stage.shards), "")
         self.numbers = itertools.count()
-        self._connection: Connection | None = None
+        self.connection = PushConnection(self.on_push, self.on_reply)
 
-    def on_text(self, reply: bytes) -> None:
-        """Handle a reply that is a string."""
+    def on_reply(self, reply: RedisReply) -> None:
+        """Handle a reply that is no list."""
 
     def subscription(self) -> Sequence[RedisCommand]:
         raise NotImplementedError
@@ -52,10 +48,8 @@ class _Subscriber(Pair):
         raise NotImplementedError
 
     async def connect(self) -> None:
-        if self._connection is None:
-            async with asyncio.timeout(REPLY_TIMEOUT_S):
-                self._connection = await redis_pool(self.client).connect(DATABASE)
-            await self.exchange((b"HELLO", 3), *self.subscription())
+        if not self.connection.is_open:
+            await self.connection.open(self.client, DATABASE, *self.subscription())
 
     async def write(self) -> None:
         try:
@@ -65,24 +59,6 @@ class _Subscriber(Pair):
             if isinstance(error, TenfoldError) and not is_outage(error):
                 raise
             await self.close()
-
-    async def exchange(self, *commands: RedisCommand) -> None:
-        """Send commands and a PING, and handle the pushes until its reply. Raises OSError, also for an error reply."""
-        connection = self._connection
-        assert connection is not None
-        connection.writer.write(b"".join(map(pack, [*commands, (b"PING",)])))
-        async with asyncio.timeout(REPLY_TIMEOUT_S):
-            while (reply := connection.parser.gets()) != b"PONG":
-                if isinstance(reply, ReplyError):
-                    raise ConnectionError(str(reply))
-                if isinstance(reply, list):
-                    self.on_push(reply)
-                elif isinstance(reply, bytes):
-                    self.on_text(reply)
-                elif reply is False:  # It is incomplete.
-                    if not (data := await connection.reader.read(READ_BYTES)):
-                        raise ConnectionError("the node closed the connection")
-                    connection.parser.feed(data)
 
     def changes(self) -> Sequence[Change]:
         return [self.disconnect, self.write]
@@ -96,24 +72,46 @@ class _Subscriber(Pair):
         return None
 
     async def close(self) -> None:
-        if self._connection is not None:
-            self._connection.writer.close()
-            self._connection = None
+        self.connection.close()
 
 
 class KeysToTrackingClient(_Subscriber):
-    """A client that has read a key is told when a command or a key-value client writes it."""
+    """A client that has read a key is told when a command or a key-value client writes it.
+
+    Half of the time, it reads on a second connection, which redirects its invalidations to the first. As with Redis,
+    the client then watches only the first.
+    """
 
     def __init__(self, journey: Journey) -> None:
         super().__init__(journey)
         self._cached: set[bytes] = set()
         self._store = ""
+        self._client_id = 0
+        self._redirecting = PushConnection()
 
     async def create(self) -> None:
         self._store = (await self.client.cache.settings())[DATABASE].store
 
     def subscription(self) -> Sequence[RedisCommand]:
-        return [(b"CLIENT", b"TRACKING", b"ON")]
+        return [(b"CLIENT", b"ID")]
+
+    def on_reply(self, reply: RedisReply) -> None:
+        if isinstance(reply, int):
+            self._client_id = reply
+
+    async def connect(self) -> None:
+        if self.connection.is_open:
+            return
+        await super().connect()
+        track = (b"CLIENT", b"TRACKING", b"ON")
+        if self.rng.random() < 1 / 2:
+            await self._redirecting.open(self.client, DATABASE, (*track, b"REDIRECT", self._client_id))
+        else:
+            await self.connection.exchange(track)
+
+    async def close(self) -> None:
+        self._redirecting.close()
+        await super().close()
 
     def on_push(self, push: list[RedisReply]) -> None:
         _kind, keys = push
@@ -122,13 +120,14 @@ class KeysToTrackingClient(_Subscriber):
     async def write_and_wait(self) -> None:
         key, value = f"{self.tag}tracked", f"v{next(self.numbers)}"
         self._cached.add(key.encode())
-        await self.exchange((b"GET", key.encode()))
+        reader = self._redirecting if self._redirecting.is_open else self.connection
+        await reader.exchange((b"GET", key.encode()))
         if self._store and self.rng.random() < 1 / 2:
             await self.record("store-put", f"{key}: {value}", self.client.kv.put(self._store + key, value))
         else:
             await self.record("cache-put", f"{key}: {value}", self.client.cache.put(key, value, db=DATABASE))
         for _ in range(POLLS_MAX):
-            await self.exchange()
+            await self.connection.exchange()
             if not self._cached:
                 return
             await asyncio.sleep(POLL_S)
@@ -138,7 +137,7 @@ class KeysToTrackingClient(_Subscriber):
 
 
 class KeysToKeyspaceSubscriber(_Subscriber):
-    """A node reports each event at most once. A subscriber misses one only if the leader fails, or it is disconnected.
+    """A node reports each event at most once. A subscriber that misses one is disconnected.
 
     An event can be on its way to a slow node while the subscriber moves there, and then reaches both connections. A
     repeated event therefore needs the evidence that the subscriber has moved, which is another `run_id`.
@@ -158,15 +157,15 @@ class KeysToKeyspaceSubscriber(_Subscriber):
             await self.connect()
             await self.client.cache.put(key, "v", db=DATABASE)
             await asyncio.sleep(POLL_S)
-            await self.exchange()
+            await self.connection.exchange()
             if key in self._reported:
                 return
 
     def subscription(self) -> Sequence[RedisCommand]:
         return [(b"INFO", b"replication"), (b"PSUBSCRIBE", self._channel + self.tag.encode() + b"*")]
 
-    def on_text(self, reply: bytes) -> None:
-        if run_id := RUN_ID.search(reply):
+    def on_reply(self, reply: RedisReply) -> None:
+        if isinstance(reply, bytes) and (run_id := RUN_ID.search(reply)):
             self._reported = self._reported_by_process.setdefault(run_id[1], set())
 
     def on_push(self, push: list[RedisReply]) -> None:
@@ -178,12 +177,11 @@ class KeysToKeyspaceSubscriber(_Subscriber):
 
     async def write_and_wait(self) -> None:
         key = f"{self.tag}{next(self.numbers)}"
-        term = await confirmed_term(self.client, self.shard)
         self._written.add(key.encode())
         await self.record("cache-put", key, self.client.cache.put(key, "v", db=DATABASE))
         for _ in range(POLLS_MAX):
-            await self.exchange()
-            if key.encode() in self._reported or not await has_kept_leader(self.client, self.shard, term):
+            await self.connection.exchange()
+            if key.encode() in self._reported:
                 return
             await asyncio.sleep(POLL_S)
-        raise self.violated(f"a connected subscriber got no keyspace notification for {key}, without a failover")
+        raise self.violated(f"a subscriber got no keyspace notification for {key}, and was not disconnected")

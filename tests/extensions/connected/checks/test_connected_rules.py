@@ -85,7 +85,7 @@ EVENT = [b"pmessage", b"pattern", b"__keyspace@1__:key", b"set"]
 def notified_subscriber():
     subscriber = KeysToKeyspaceSubscriber(MagicMock(rng=Random(1), stage=MagicMock(shards=1)))
     subscriber._written.add(b"key")
-    subscriber.on_text(b"# Replication\r\nmaster_replid:first\r\n")
+    subscriber.on_reply(b"# Replication\r\nmaster_replid:first\r\n")
     subscriber.on_push(EVENT)
     return subscriber
 
@@ -93,10 +93,10 @@ def notified_subscriber():
 async def test_a_delayed_event_may_reach_a_connection_to_another_node_but_no_node_repeats_it():
     subscriber = notified_subscriber()
     await subscriber.close()
-    subscriber.on_text(b"# Replication\r\nmaster_replid:second\r\n")
+    subscriber.on_reply(b"# Replication\r\nmaster_replid:second\r\n")
     subscriber.on_push(EVENT)
     await subscriber.close()
-    subscriber.on_text(b"# Replication\r\nmaster_replid:first\r\n")
+    subscriber.on_reply(b"# Replication\r\nmaster_replid:first\r\n")
     with pytest.raises(Violated, match="more keyspace notifications"):
         subscriber.on_push(EVENT)
 
