@@ -77,6 +77,7 @@ from tenfold.chaos.selftest.sim.search.light import LIGHT_LIMITS, LIGHT_PATCHES,
 from tenfold.chaos.selftest.sim.search.pace import Pace
 from tenfold.chaos.selftest.sim.service_oracle import ServiceOracle
 from tenfold.chaos.selftest.sim.stores import omit_unused_stores
+from tenfold.chaos.selftest.sim.triggers import describe_snapshots
 from tenfold.chaos.selftest.sim.workloads.base import (
     NO_PROBES,
     NOT_PASSED,
@@ -220,6 +221,8 @@ class SeedResult(msgspec.Struct):
     applied: int = 0
     elections: int = 0
     reasons: list[str] = []
+    triggers: str = ""
+    """What preceded a violation, and may have brought it about."""
     tail: list[str] = []
     fault_kinds: list[str] = []
     guarantees: list[Assessment] = []
@@ -441,6 +444,8 @@ class Run:
         if violated and result.verdict in (Verdict.OK, Verdict.UNKNOWN):  # Only the rows know all steps of the faults.
             result.verdict, result.failure_kind = Verdict.VIOLATION, FailureKind.INVARIANT
             result.reasons[:0] = [f"{row.name}: {row.evidence}" for row in violated]
+        if result.verdict is Verdict.VIOLATION and result.reasons:
+            result.triggers = describe_snapshots(self.transcript.installations, result.reasons[0])
         return result
 
     def _assess_guarantees(

@@ -124,6 +124,8 @@ class RunReport:
         tail = [] if is_undecided_file else _split_lines(result.tail)[-TAIL_LINES:]
         for line in tail + _split_lines(result.reasons)[:REASON_LINES]:
             note(f"  {line}")
+        if result.triggers:
+            note(f"  {result.triggers}")
         note(f"  reproduce with: {self.command_for(case)}")
 
     def command_for(self, case: Case) -> str:

@@ -14,12 +14,14 @@ import struct
 import sys
 from collections import deque
 from collections.abc import Callable
+from typing import NamedTuple
 
 import structlog
 import xxhash
 from structlog.typing import EventDict
 
 from tenfold.chaos.selftest.sim.runtime.loop import PROCESS
+from tenfold.cluster.telemetry.events import SNAPSHOT_INSTALLED
 
 TAIL_LINES = 400
 
@@ -28,12 +30,21 @@ _MESSAGE_HEADER = struct.Struct("<dHHI")
 """Time, source host number, target host number and length."""
 
 
+class Installation(NamedTuple):
+    """A node's report that it has installed a snapshot."""
+
+    time_s: float
+    node: str
+    shard: int
+
+
 class Transcript:
     """Hashes every event and message of a run, and keeps the most recent events in `tail`."""
 
     def __init__(self, now: Callable[[], float]) -> None:
         self.tail: deque[str] = deque(maxlen=TAIL_LINES)
         self.messages = 0
+        self.installations: list[Installation] = []
         self.on_exception: Callable[[str, str, BaseException], None] = lambda host, event, error: None
         self._now = now
         self._hash = xxhash.xxh3_128()
@@ -80,5 +91,7 @@ class Transcript:
         raised = sys.exception() if error is True else error
         if process and isinstance(raised, BaseException):
             self.on_exception(process.host, event, raised)
+        if process and event == SNAPSHOT_INSTALLED:
+            self.installations.append(Installation(self._now(), process.host, fields["shard"]))
         self.note(process.host if process else "-", event, details)
         raise structlog.DropEvent
