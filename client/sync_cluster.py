@@ -153,6 +153,7 @@ class SyncLocalCluster(SyncWrapper[LocalCluster]):
     stop = blocking(LocalCluster.stop)
     pause = blocking(LocalCluster.pause)
     resume = blocking(LocalCluster.resume)
+    heal = blocking(LocalCluster.heal)
     fill = blocking(LocalCluster.fill)
     free_disk = blocking(LocalCluster.free_disk)  # undoes `fill`, which simulates a full disk
     restart = blocking(LocalCluster.restart)

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Protocol
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.faults.controller import Faults
-from tenfold.cluster.faults.handles import Handle, Injection, RuleHandle
+from tenfold.cluster.faults.handles import ActiveFault, Handle, Injection, RuleHandle
 from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.local.launcher import Condition, poll_until
 from tenfold.cluster.local.lost_shards import (
@@ -68,7 +68,7 @@ class NodeStatus:
     address: str
     condition: Condition
     pid: int | None
-    reply: node_pb2.StatusReply | None
+    reply: node_pb2.StatusReply | None = field(repr=False)
     trouble: str = ""
     metrics_url: str = ""
 
@@ -177,7 +177,7 @@ class ClusterHandle(PlacementOperations, ABC):
 
     @abstractmethod
     async def status(self, timeout_s: float = STATUS_TIMEOUT_S) -> list[NodeStatus]:
-        """Return the status of every node. Each gets `timeout_s` seconds to answer."""
+        """Return the status of every node. Each gets `timeout_s` seconds to answer. The list displays as a table."""
 
     async def _status_of(self, node: str) -> node_pb2.StatusReply | None:
         """Return what one node reports, or None if it does not answer in time."""
@@ -216,6 +216,15 @@ class ClusterHandle(PlacementOperations, ABC):
         `allow_loss=False`, this raises Unavailable instead of losing any object. With `allow_loss=True`, it gives up
         the files of a running node too. Losses go to `on_report` or to the log, as in `drain`.
         """
+
+    async def heal(self, timeout_s: float = READY_TIMEOUT_S) -> list[ActiveFault]:
+        """Undo all faults as `faults.heal` does, wait until every shard has a leader, and return the removed rules.
+
+        Raises DeadlineExceeded as `wait_ready` does.
+        """
+        removed = await self.faults.heal()
+        await self.wait_ready(timeout_s)
+        return removed
 
     async def close(self) -> None:
         """Close the connections to the nodes. The nodes keep running."""

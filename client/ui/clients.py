@@ -110,6 +110,11 @@ class Clients:
         self._changed = asyncio.Event()
         self._polled_at = 0.0
 
+    @property
+    def report_path(self) -> str:
+        """The report of the last run, or "" if there is none."""
+        return self._outcome.report if self._outcome else ""
+
     def start(self) -> None:
         """Raises ConditionFailed unless the clients are stopped."""
         if self._phase is not Phase.STOPPED:

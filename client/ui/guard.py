@@ -27,6 +27,11 @@ CONTENT_SECURITY_POLICY = (
     "frame-ancestors 'none'",
     "require-trusted-types-for 'script'",  # With this, assigning to innerHTML throws.
 )
+REPORT_HEADERS = {
+    "Content-Security-Policy": "sandbox allow-scripts; frame-ancestors 'none'",
+    "Cross-Origin-Opener-Policy": "unsafe-none",  # Browsers refuse to open a sandboxed page with any other.
+}
+"""A report has inline scripts, and its own policy for them. The sandbox keeps it out of the dashboard's origin."""
 SECURITY_HEADERS = {
     "Content-Security-Policy": "; ".join(CONTENT_SECURITY_POLICY),
     "Cache-Control": "no-store",
@@ -69,4 +74,5 @@ def _presented_token(request: web.Request) -> str:
 
 async def add_security_headers(request: web.Request, response: web.StreamResponse) -> None:
     """Add SECURITY_HEADERS to a response. This is a hook of aiohttp, so it covers error responses too."""
-    response.headers.update(SECURITY_HEADERS)
+    for name, value in SECURITY_HEADERS.items():
+        response.headers.setdefault(name, value)

@@ -139,7 +139,7 @@ class Monitor:
             self.moves.clear()
 
         sample, faults = await asyncio.gather(self._sampler.sample(), self._list_faults())
-        nodes = describe_nodes(connection, sample.nodes)
+        nodes = describe_nodes(connection, sample.nodes, faults)
         running = (
             node for node in nodes if node.status in (NodeStatus.UP, NodeStatus.UNRESPONSIVE, NodeStatus.REFUSING)
         )

@@ -33,7 +33,7 @@ from tenfold.client.ui.actions import (
 )
 from tenfold.client.ui.connection import Connection
 from tenfold.client.ui.explanations import Get, Put, explain_request
-from tenfold.client.ui.guard import add_security_headers, require_token
+from tenfold.client.ui.guard import REPORT_HEADERS, add_security_headers, require_token
 from tenfold.client.ui.monitor import Monitor
 from tenfold.client.ui.recent_requests import RecentRequests
 from tenfold.client.ui.services import find_services
@@ -97,6 +97,7 @@ class Dashboard:
         app.on_response_prepare.append(add_security_headers)
         app.router.add_get("/", self._get_index)
         app.router.add_get("/static/{token}/{name:.+}", self._get_file)
+        app.router.add_get("/report", self._get_report)
         app.router.add_get("/api/setup", self._get_setup)
         app.router.add_get("/api/state", self._get_state)
         app.router.add_get("/api/clients", self._get_clients)
@@ -121,6 +122,12 @@ class Dashboard:
         if name not in self._files:
             raise web.HTTPNotFound
         return web.Response(body=self._files[name], content_type=CONTENT_TYPES[Path(name).suffix], charset="utf-8")
+
+    async def _get_report(self, request: web.Request) -> web.StreamResponse:
+        """Return the report of the last run of the page's clients. Browsers do not follow a link to a local file."""
+        if not (path := self._connection.clients.report_path):
+            raise web.HTTPNotFound(text="There is no report. Start the clients, and stop them again.\n")
+        return web.FileResponse(path, headers=REPORT_HEADERS)
 
     async def _get_setup(self, request: web.Request) -> web.Response:
         """Return what is constant while the dashboard runs: the services, the targets of faults, and buttons."""

@@ -12,13 +12,25 @@ from enum import StrEnum
 
 import msgspec
 
-from tenfold.client.ui.actions import Button, Kill, Pause, RemoveFault, Restart, Resume, create_button
+from tenfold.client.ui.actions import Button, InjectFault, Kill, Pause, RemoveFault, Restart, Resume, create_button
 from tenfold.client.ui.connection import Connection
 from tenfold.cluster.faults.handles import ActiveFault
+from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.local.launcher import Condition
 from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.membership.contact import find_cut_off
 from tenfold.cluster.telemetry.events import Event
-from tenfold.cluster.telemetry.samples import UNREACHABLE, NodeSample, PostgresSample, Sample, ShardSample, Traffic
+from tenfold.cluster.telemetry.samples import (
+    UNREACHABLE,
+    NodeSample,
+    NodeState,
+    PostgresSample,
+    Sample,
+    ShardSample,
+    Traffic,
+)
+
+PARTITION_DURATION = "10m"
 
 
 class NodeStatus(StrEnum):
@@ -42,13 +54,17 @@ STATUS_WITHOUT_REPLY = {
 
 
 class NodeView(msgspec.Struct, frozen=True):
-    """A node and what can be done to it. `trouble` explains why it exited, cannot start or hangs."""
+    """A node and what can be done to it. `trouble` explains why it exited, cannot start or hangs.
+
+    A node that is up `is_cut_off` if the nodes report a partition around it, or if a partition rule names it.
+    """
 
     name: str
     status: NodeStatus
     trouble: str
     sample: NodeSample
     buttons: list[Button]
+    is_cut_off: bool = False
 
 
 class FaultView(msgspec.Struct, frozen=True):
@@ -109,11 +125,28 @@ class Update(msgspec.Struct, frozen=True):
     events: list[Event]
 
 
-def describe_nodes(connection: Connection, samples: Sequence[NodeSample]) -> list[NodeView]:
-    """Return the view of each node.
+def describe_nodes(
+    connection: Connection, samples: Sequence[NodeSample], faults: Sequence[FaultView] = ()
+) -> list[NodeView]:
+    """Return the view of each node. One that is up can be partitioned from the others, and reconnected."""
+    cut_off = find_cut_off({sample.node: sample.lost_peers for sample in samples if sample.state is NodeState.UP})
+    partitions = {node: fault for fault in faults if fault.kind == Kind.PARTITION for node in fault.nodes}
+    views = []
+    for view in _describe_processes(connection, samples):
+        if view.status is not NodeStatus.UP or len(samples) == 1:
+            views.append(view)
+            continue
+        if rule := partitions.get(view.name):
+            button = create_button(connection, "Reconnect", RemoveFault(rule.id))
+        else:
+            button = create_button(connection, "Partition", InjectFault(Kind.PARTITION, view.name, PARTITION_DURATION))
+        is_cut_off = view.name in cut_off or view.name in partitions
+        views.append(msgspec.structs.replace(view, buttons=[*view.buttons, button], is_cut_off=is_cut_off))
+    return views
 
-    The state of a process is slow to examine, so that is done only for the local nodes that did not reply.
-    """
+
+def _describe_processes(connection: Connection, samples: Sequence[NodeSample]) -> list[NodeView]:
+    """The state of a process is slow to examine, so that is done only for the local nodes that did not reply."""
     if not isinstance(connection.cluster, LocalCluster):  # Processes on other hosts cannot be seen or signalled.
         return [NodeView(sample.node, NodeStatus(sample.state), "", sample, []) for sample in samples]
     launcher = connection.cluster.launcher

@@ -11,7 +11,9 @@ terminal's process group does not reach it.
 from __future__ import annotations
 
 import asyncio
+import atexit
 import contextlib
+import os
 import shutil
 import signal
 import subprocess
@@ -46,6 +48,19 @@ class CleanupAction(StrEnum):
 def janitor(chore: CleanupAction, directory: Path) -> contextlib.AbstractContextManager[None]:
     """Have another process do the chore if this one dies within the block."""
     return run_after_death(__name__, chore, str(directory.resolve()))
+
+
+def delete_after_exit(directory: Path) -> None:
+    """Have another process delete a temporary cluster if it still exists when this one exits, and its nodes with it."""
+    owner_pid = os.getpid()
+
+    def hand_over() -> None:
+        if os.getpid() == owner_pid and directory.exists():  # A forked child inherits the handler.
+            command = [sys.executable, "-P", "-m", __name__, CleanupAction.DELETE, str(directory)]
+            silent = [(os.POSIX_SPAWN_OPEN, stream, os.devnull, os.O_RDWR, 0) for stream in range(3)]
+            os.posix_spawn(sys.executable, command, node_command.environment(), file_actions=silent, setsid=True)
+
+    atexit.register(hand_over)
 
 
 @contextlib.contextmanager

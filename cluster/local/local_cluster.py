@@ -41,6 +41,7 @@ from tenfold.cluster.local.startup import stopping_on_overload, wait_until_conne
 from tenfold.cluster.protocols import Login, ProtocolSettings, parse_service_names, update_settings
 from tenfold.cluster.renamed import resolve_argument
 from tenfold.cluster.ring.zones import require_zone
+from tenfold.cluster.status_table import StatusList
 from tenfold.cluster.topology import ZoneRtt, parse_election_timeout, parse_round_trips, parse_topology
 from tenfold.cluster.wire import channel
 from tenfold.proto.gen import node_pb2
@@ -64,7 +65,8 @@ class LocalCluster(MemberOperations, ClusterHandle):
 
     - `replicas` is the number of copies of each shard: by default three, or one per node in a smaller cluster. A
       cluster of one or two nodes is unavailable while any node is down.
-    - `dir` is the data directory. By default it is a temporary directory that is deleted on leaving the block.
+    - `dir` is the data directory. By default it is a temporary directory that is deleted on leaving the block,
+      or with `die_with_parent` when the program exits.
     - `zones` are assigned to the nodes round-robin.
     - `zone_rtt` adds round trips between zones, such as "20ms" or "us:eu=10ms,us:ap=70ms". It is fixed at creation.
     - `leaders` is the zone in which the shards have their leaders while it is up. `set_leaders` changes it.
@@ -126,6 +128,7 @@ class LocalCluster(MemberOperations, ClusterHandle):
         self._repair_after_s = repair_after_s
         self._base_port = base_port
         self._temporary = dir is None
+        self._needs_exit_handler = self._temporary and die_with_parent
         self.layout = Layout(Path(tempfile.gettempdir()) / f"tenfold-{secrets.token_hex(6)}" if dir is None else dir)
         self._leaders = leaders
         self._parse_topology = partial(parse_topology, self._zones, zone_rtt, leaders, election_timeout)
@@ -303,6 +306,11 @@ class LocalCluster(MemberOperations, ClusterHandle):
 
     async def create(self) -> None:
         """Create the cluster's directory and settings, unless they exist. No node is started."""
+        if self._needs_exit_handler:  # A REPL or a notebook seldom uses a `with` block.
+            from tenfold.cluster.local.janitor import delete_after_exit  # It imports this module.
+
+            self._needs_exit_handler = False
+            delete_after_exit(self.layout.root)
         if self.layout.exists():
             return
         base_port = self._base_port
@@ -415,7 +423,7 @@ class LocalCluster(MemberOperations, ClusterHandle):
         conditions = self.launcher.conditions(self.nodes)
         running = [node for node, (condition, _) in conditions.items() if condition is Condition.RUNNING]
         replies = await self._node_client.statuses(self.launcher.node_addresses(running), timeout_s)
-        statuses = []
+        statuses = StatusList()
         for entry in self.settings.nodes:
             condition, process = conditions[entry.node]
             run = self.layout.read_run(entry.node)

@@ -38,6 +38,7 @@ from tenfold.cluster.ring.shard_map import data_shards
 from tenfold.cluster.ring.zones import zones_of
 from tenfold.cluster.security.addresses import join_address, split_address
 from tenfold.cluster.security.token import ADDRESS_VARIABLE, TOKEN_VARIABLE, Token, hash_certificate
+from tenfold.cluster.status_table import StatusList
 from tenfold.cluster.wire.secure import TokenDial, dial_without_token
 from tenfold.proto.gen import meta_pb2, node_pb2
 from tenfold.proto.gen.cluster_pb2 import DescribeReply, DescribeRequest
@@ -354,7 +355,7 @@ class RemoteCluster(ClusterHandle):
     async def status(self, timeout_s: float = STATUS_TIMEOUT_S) -> list[NodeStatus]:
         statuses = await asyncio.gather(*(self._node_status(member, timeout_s) for member in self._members))
         self._unresponsive = {status.node for status in statuses if status.reply is None}
-        return list(statuses)
+        return StatusList(statuses)
 
     async def _node_status(self, member: meta_pb2.Member, timeout_s: float) -> NodeStatus:
         """Query one member. After its restart or a change of the map, also fetch its metrics URL and the map."""

@@ -217,6 +217,7 @@ class Sampler:
             has_telemetry=is_up and node.has_telemetry,
             delivery_problems=tuple(describe_deliveries([status])),
             refusal=node.refusal,
+            lost_peers=tuple(status.lost_peers),
         )
 
 

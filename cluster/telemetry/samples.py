@@ -46,6 +46,8 @@ class NodeSample(msgspec.Struct, frozen=True):
     """A sentence for each backlog of the shards that it leads, and for each destination of discarded messages."""
     refusal: str = ""
     """The error with which it refused the poll or, if it is up, only its traffic and events."""
+    lost_peers: tuple[str, ...] = ()
+    """The nodes with which it has had no contact for a while."""
 
 
 class ReplicaSample(msgspec.Struct, frozen=True):

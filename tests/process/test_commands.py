@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import signal
 import socket
@@ -162,7 +163,7 @@ def test_a_single_node_cluster_survives_a_move_of_its_directory_but_not_its_dele
     assert [(node["state"], node["pid"]) for node in node_statuses(moved).values()] == [("running", pid)]
     run_text(moved, "kv", "put", "k", "written after the move")
     assert run_json(moved, "down")["stopped"] == ["n1"] and cluster_pids(cluster_dir) == []
-    assert f"is down; start it with `tenfold up --dir {moved}`" in run_text(moved, "status")
+    assert f"down: no node is running; start the cluster with `tenfold up --dir {moved}`" in run_text(moved, "status")
     assert run_json(moved, "up", "--nodes", 1)["started"] == ["n1"]
     assert run_text(moved, "kv", "get", "k") == "written after the move"
     shutil.rmtree(moved)
@@ -255,7 +256,7 @@ def test_a_cluster_can_grow_and_shrink_again(tmp_path):
 
 def status_lines(cluster_dir):
     """Return each node's line in the text output of `status`."""
-    return {line.split()[0]: line for line in run_text(cluster_dir, "status").splitlines() if line.startswith("n")}
+    return {line.split()[0]: line for line in run_text(cluster_dir, "status").splitlines() if re.match(r"n\d+ ", line)}
 
 
 @pytest.mark.extended

@@ -31,7 +31,7 @@ from tenfold.client.cli.cluster.options import (
     shards_option,
 )
 from tenfold.client.cli.command import DEFAULT_DIRECTORY, Dir, command, definite_failures
-from tenfold.client.cli.layout import terminal_width
+from tenfold.client.cli.layout import lay_out_table, terminal_width
 from tenfold.client.cli.lookup import find_remote, is_default_cluster, require_local
 from tenfold.client.cli.output import Exit, Output, fail, note
 from tenfold.cluster.errors import Code, TenfoldError, invalid
@@ -41,7 +41,6 @@ from tenfold.cluster.node_address import NodeAddress
 from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX, SERVICE_NAMES
 
 if TYPE_CHECKING:
-    from tenfold.client.cli.values import JsonObject
     from tenfold.cluster.handle import ClusterHandle
     from tenfold.cluster.local.local_cluster import LocalCluster
     from tenfold.proto.gen import meta_pb2, node_pb2
@@ -286,7 +285,7 @@ async def _wait_until_usable(
 
 def _print_started(cluster: LocalCluster, started: list[str], leaders: dict[int, str], output: Output) -> None:
     """Print the result of `up`. `started` are the nodes that it started, and `leaders` has each shard's leader."""
-    from tenfold.client.cli.cluster.status_view import endpoints_text, redundancy_text
+    from tenfold.client.cli.cluster.status_view import endpoints_text, folded_endpoints_text, redundancy_text
 
     definition = cluster.settings
     endpoints, unavailable = cluster.endpoints()
@@ -305,7 +304,8 @@ def _print_started(cluster: LocalCluster, started: list[str], leaders: dict[int,
         f"{nodes_are} up in {cluster.layout.root}; every shard has a leader",
         *redundancy_text(definition.replication_factor),
     ]
-    addresses = endpoints_text(definition.protocols, endpoints, unavailable)
+    was_running = len(started) < len(definition.nodes)
+    addresses = (folded_endpoints_text if was_running else endpoints_text)(definition.protocols, endpoints, unavailable)
     lines = [*state, *addresses] if terminal_width() is None else [*addresses, *state]  # A reader's eye ends below.
     output.report(document, "\n".join(lines))
 
@@ -410,10 +410,20 @@ async def down(
 
 
 @command(app)
-async def status(cluster: ClusterHandle, output: Output) -> None:
-    """Show each node's state, shards and resource use, and the protocol endpoints."""
-    from tenfold.client.cli.cluster import outage_view
+async def status(
+    cluster: ClusterHandle,
+    output: Output,
+    verbose: Annotated[
+        bool, typer.Option("--verbose", help="Also show each endpoint, further columns, and blocked event loops.")
+    ] = False,
+) -> None:
+    """Show the cluster's health, and each node's state, shards and resource use.
+
+    The first line begins with healthy, degraded, unavailable or down. The exit code is 0 in each case.
+    """
     from tenfold.client.cli.cluster import status_view as view
+    from tenfold.client.cli.cluster.health_line import describe_health
+    from tenfold.client.cli.cluster.outage_view import leaderless_shards, leaderless_text
     from tenfold.cluster.faults.controller import Faults
     from tenfold.cluster.local.lost_shards import describe_disagreements, explain_lost_shards, find_disagreements
     from tenfold.cluster.local.node_client import current_leaders
@@ -440,7 +450,7 @@ async def status(cluster: ClusterHandle, output: Output) -> None:
         "shards": definition.shards,
         "replication_factor": (shard_map or definition).replication_factor,
         "led": leader_count,  # the number of shards that have a leader
-        "leaderless": shard_map and outage_view.leaderless_shards(shard_map, statuses),
+        "leaderless": shard_map and leaderless_shards(shard_map, statuses),
         "lost_shards": [entry.shard for entry in lost],
         "disagreements": [disagreement.to_document(shard) for shard, disagreement in disagreements.items()],
         "ready": leader_count == shard_count and pending_reset is None and not lost,
@@ -455,17 +465,24 @@ async def status(cluster: ClusterHandle, output: Output) -> None:
         "nodes": [view.node_document(node, members.get(node.node), statuses) for node in statuses],
     }
     if cluster.is_local and not any(node.pid for node in statuses):
-        health = [f"the cluster is down; start it with `tenfold up --dir {quote(str(cluster.directory))}`"]
+        headline = (
+            f"down: no node is running; start the cluster with `tenfold up --dir {quote(str(cluster.directory))}`"
+        )
+        health = []
     else:
+        outages, concerns = view.list_problems(document)
+        states = view.unusual_states(statuses, members)
+        headline = describe_health(
+            statuses, shard_map, definition.shards, unusual_states=states, outages=outages, concerns=concerns
+        )
         health = [
-            f"{leader_count} of {shard_count} shards have a leader (including the metadata shard)",
             *view.pending_reset_text(pending_reset),
             *view.moves_text(driver),
-            *view.stalls_text(statuses),
+            *(view.stalls_text(statuses) if verbose else ()),
             *view.degraded_objects_text(statuses),
             *view.deliveries_text(statuses),
             *view.faults_text(faults),
-            *(outage_view.leaderless_text(shard_map, statuses) if shard_map is not None else ()),
+            *(leaderless_text(shard_map, statuses) if shard_map is not None else ()),
             *describe_disagreements(disagreements),
         ]
         if lost:
@@ -474,7 +491,9 @@ async def status(cluster: ClusterHandle, output: Output) -> None:
             health.append(HOST_DISAGREEMENT_HINT)
         elif leader_count < shard_count:
             health.append(RECOVERY_HINT if cluster.is_local else HOST_RECOVERY_HINT)
-    setup = view.endpoints_text(definition.protocols, endpoints, unavailable)
+    setup = (view.endpoints_text if verbose else view.folded_endpoints_text)(
+        definition.protocols, endpoints, unavailable
+    )
     if cluster.forwarded_ports is not None:
         setup.append(f"the nodes are reached through the forwarded port {cluster.forwarded_ports}")
     if volatile_redis:
@@ -483,28 +502,27 @@ async def status(cluster: ClusterHandle, output: Output) -> None:
         setup += view.idle_text(shard_map, driver) + view.zones_text(shard_map) + view.topology_text(shard_map)
     setup += view.redundancy_text((shard_map or definition).replication_factor)
     rows = [view.status_row(node, members.get(node.node), statuses) for node in statuses]
-    _print_status(output, document, rows, health, setup)
+    table, troubles = _lay_out_nodes(rows, verbose=verbose)
+    paragraphs = [[headline], [table], [*troubles, *health], setup]
+    output.report(document, "\n\n".join("\n".join(lines) for lines in paragraphs if lines))
 
 
-def _print_status(
-    output: Output, document: JsonObject, rows: list[list[object]], health: list[str], setup: list[str]
-) -> None:
-    """Print the table of nodes, the lines about the cluster's `health`, and those about how it is `setup`.
+def _lay_out_nodes(rows: list[list[object]], *, verbose: bool) -> tuple[str, list[str]]:
+    """Return the table of nodes, and lines about their trouble. Only a terminal gets those instead of a column."""
+    from tenfold.client.cli.cluster import status_view as view
 
-    On a terminal, the health comes last, where the reader's eye ends. The nodes' trouble moves there from the table.
-    """
-    from tenfold.client.cli.cluster.status_view import NO_VALUE, OPTIONAL_STATUS_COLUMNS, STATUS_COLUMNS
-
-    if terminal_width() is None:
-        output.table(document, STATUS_COLUMNS, rows, "\n".join([*health, *setup]))
-        return
-    nodes = [dict(zip(STATUS_COLUMNS, row, strict=True)) for row in rows]
+    nodes = [dict(zip(view.STATUS_COLUMNS, row, strict=True)) for row in rows]
+    width = terminal_width()
     troubles = [f"{node['node']}: {node['trouble']}" for node in nodes if node["trouble"]]
-    has_zones = any(node["zone"] != NO_VALUE for node in nodes)
-    columns = [column for column in STATUS_COLUMNS if column != "trouble" and (has_zones or column != "zone")]
-    below = "".join("\n".join(["", *lines, ""]) for lines in (setup, [*troubles, *health]) if lines).rstrip()
-    cells = [[node[column] for column in columns] for node in nodes]
-    output.table(document, columns, cells, below, OPTIONAL_STATUS_COLUMNS)
+    hidden = set() if verbose else {*view.VERBOSE_STATUS_COLUMNS}
+    if all(node["zone"] == view.NO_VALUE for node in nodes):
+        hidden.add("zone")
+    if width is not None or not troubles:
+        hidden.add("trouble")
+    columns = [column for column in view.STATUS_COLUMNS if column not in hidden]
+    optional = [column for column in view.OPTIONAL_STATUS_COLUMNS if column in columns]
+    table = lay_out_table(columns, [[node[column] for column in columns] for node in nodes], width, optional)
+    return table, [] if width is None else troubles
 
 
 async def _has_volatile_redis(cluster: ClusterHandle) -> bool | None:

@@ -14,16 +14,13 @@ from tenfold.cluster.handle import NodeStatus
 from tenfold.cluster.local.launcher import Condition
 from tenfold.cluster.local.lost_shards import name_shards
 from tenfold.cluster.local.node_client import current_leaders
-from tenfold.cluster.membership.contact import find_cut_off
+from tenfold.cluster.status_table import cut_off_nodes
 from tenfold.proto.gen import meta_pb2
 
 CUT_OFF = "is cut off"
 SILENT = "does not respond"
-
-
-def cut_off_nodes(statuses: Sequence[NodeStatus]) -> dict[str, list[str]]:
-    """Return each node that is cut off, with the responding nodes that it is cut off from."""
-    return find_cut_off({status.node: status.reply.lost_peers for status in statuses if status.reply is not None})
+UNHEALTHY = "is unhealthy"
+MAY_VOTE = ("", SILENT, UNHEALTHY)
 
 
 def replica_troubles(shard_map: meta_pb2.ShardMap, statuses: Sequence[NodeStatus]) -> dict[int, dict[str, str]]:
@@ -48,7 +45,21 @@ def _find_trouble(status: NodeStatus | None, shard: int) -> str:
         return SILENT if status.condition is Condition.RUNNING or status.trouble else f"is {status.condition}"
     if any(replica.shard == shard and replica.quarantine for replica in status.reply.replicas):
         return "is quarantined"
-    return "is unhealthy" if status.reply.trouble else ""
+    return UNHEALTHY if status.reply.trouble else ""
+
+
+def shards_without_majority(shard_map: meta_pb2.ShardMap, statuses: Sequence[NodeStatus]) -> set[int]:
+    """Return the shards of whose voters at least half are known to be out of action. Silence does not count."""
+    by_node = {status.node: status for status in statuses}
+    shards = set()
+    for shard in shard_map.shards:
+        out = {node for node, status in by_node.items() if _find_trouble(status, shard.id) not in MAY_VOTE}
+        staying = [replica.node for replica in shard.replicas if replica.stage == meta_pb2.Replica.VOTER]
+        leaving = [replica.node for replica in shard.replicas if replica.stage == meta_pb2.Replica.LEAVING]
+        # The map does not say whether a leaving replica still votes.
+        if all(2 * sum(node in out for node in voters) >= len(voters) for voters in (staying, staying + leaving)):
+            shards.add(shard.id)
+    return shards
 
 
 def leaderless_shards(shard_map: meta_pb2.ShardMap, statuses: Sequence[NodeStatus]) -> dict[int, dict[str, str]]:

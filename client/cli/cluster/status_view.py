@@ -22,12 +22,13 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from google.protobuf.message import Message
 
-from tenfold.client.cli.cluster.outage_view import CUT_OFF, cut_off_nodes, replica_troubles
+from tenfold.client.cli.cluster.outage_view import CUT_OFF, replica_troubles
 from tenfold.client.cli.values import JsonObject
 from tenfold.cluster.blobs.redundancy import UNREADABLE_WITHOUT, UNRESTORABLE
 from tenfold.cluster.faults.handles import ActiveFault
 from tenfold.cluster.formats.counts import format_count
 from tenfold.cluster.handle import NodeStatus
+from tenfold.cluster.local.launcher import Condition
 from tenfold.cluster.local.moves import move_text
 from tenfold.cluster.local.node_client import current_leaders
 from tenfold.cluster.local.reset import find_reset_obstacle
@@ -38,6 +39,8 @@ from tenfold.cluster.ring.placement import Planner
 from tenfold.cluster.ring.ring import hash_range
 from tenfold.cluster.ring.shard_map import data_shards, staying_replicas
 from tenfold.cluster.ring.zones import critical_zones, zones_of
+from tenfold.cluster.status_table import NO_VALUE as NO_VALUE
+from tenfold.cluster.status_table import cut_off_nodes, describe_state
 from tenfold.cluster.telemetry.deliveries import describe_deliveries, list_backlogs, list_discarded
 from tenfold.cluster.telemetry.shards import ShardRates
 from tenfold.cluster.topology import Topology
@@ -61,10 +64,10 @@ STATUS_COLUMNS = (
     "cpu s",
     "trouble",
 )
+VERBOSE_STATUS_COLUMNS = ("member", "peers", "log", "cpu s")
 OPTIONAL_STATUS_COLUMNS = ("cpu s", "log", "pid", "peers", "memory")
 RING_COLUMNS = ("shard", "hash range", "leader", "replicas", "applied", "lag", "requests/s")
 MOVE_COLUMNS = ("shard", "from", "to", "why")
-NO_VALUE = "-"
 UNKNOWN_REPLICA_ID = 0
 """Stands for a replica ID that is not known. Real IDs start at 1."""
 HASH_DIGITS_SHOWN = 8
@@ -187,6 +190,26 @@ def stalls_text(statuses: Iterable[NodeStatus]) -> list[str]:
     ]
 
 
+def node_state(status: NodeStatus, member_state: str | None, all_statuses: Sequence[NodeStatus]) -> str:
+    """Return one word for both the node's process and its membership. The parameters are those of `node_document`."""
+    state = describe_state(status, all_statuses)
+    if state != Condition.RUNNING or member_state in (None, MemberState.UP.label):
+        return state
+    return MemberState.SUSPECT.label if member_state == MemberState.DOWN.label else str(member_state)
+
+
+def unusual_states(statuses: Sequence[NodeStatus], members: Mapping[str, str]) -> dict[str, str]:
+    """Return what follows "is" in a sentence about each node that is not well. `members` is as in `member_states`."""
+    states = {}
+    for status in statuses:
+        if (state := node_state(status, members.get(status.node), statuses)) != Condition.RUNNING:
+            states[status.node] = state
+        elif _describe_trouble(node := node_document(status, None, statuses)):
+            is_only_behind = "trouble" not in node and not node["quarantined"] and not node["unusable"]
+            states[status.node] = "catching up" if is_only_behind else "unhealthy"
+    return states
+
+
 def status_row(
     status: NodeStatus, member_state: str | None = None, all_statuses: Sequence[NodeStatus] = ()
 ) -> list[object]:
@@ -195,15 +218,14 @@ def status_row(
         status.node,
         status.zone or NO_VALUE,
         status.address,
-        str(status.condition),
-        member_state or NO_VALUE,
+        node_state(status, member_state, all_statuses),
+        # The shard map lists a node as up until it has been missed for a while, which takes a majority.
+        member_state if member_state and (status.reply or member_state != MemberState.UP.label) else NO_VALUE,
         status.pid or NO_VALUE,
     ]
     if status.reply is None:
-        is_running = status.pid is not None and status.condition == "running"
-        trouble = status.trouble or ("not responding" if is_running else "")
         reply_columns = STATUS_COLUMNS[len(process_cells) : STATUS_COLUMNS.index("trouble")]
-        return [*process_cells, *(NO_VALUE for _ in reply_columns), trouble]
+        return [*process_cells, *(NO_VALUE for _ in reply_columns), status.trouble]
     node = node_document(status, member_state, all_statuses)
     return [
         *process_cells,
@@ -345,6 +367,24 @@ def deliveries_text(statuses: Sequence[NodeStatus]) -> list[str]:
     return lines
 
 
+def list_problems(document: JsonObject) -> tuple[list[str], list[str]]:
+    """Return clauses about what in `status --json` stops requests, and about what needs attention."""
+    objects, faults, backlogs = document["degraded_objects"], document["faults"], document["deliveries"]["backlogs"]
+    outages = {
+        "a reset is pending": document["pending_reset"],
+        f"{format_count(len(document['lost_shards']), 'shard')} cannot heal": document["lost_shards"],
+    }
+    concerns = {
+        "replicas disagree": document["disagreements"],
+        f"{format_count(objects['unreadable'], 'object is', 'objects are')} unreadable": objects["unreadable"],
+        "objects have reduced redundancy": objects["count"] > objects["unreadable"],
+        "replica moves are blocked": document["stuck"],
+        "deliveries are overdue": backlogs,
+        f"{format_count(len(faults), 'fault is', 'faults are')} injected": faults,
+    }
+    return [text for text, found in outages.items() if found], [text for text, found in concerns.items() if found]
+
+
 def faults_text(faults: Sequence[ActiveFault]) -> list[str]:
     """Return lines about the injected faults, if there are any. A hit is one time that a fault took effect."""
     lines = ["injected faults (`tenfold heal` removes them):"] if faults else []
@@ -437,6 +477,18 @@ def endpoints_text(
     if unavailable:
         lines.append("  after installing what is missing, run `tenfold restart --rolling`")
     return lines
+
+
+def folded_endpoints_text(
+    settings: ProtocolSettings | None, addresses: Mapping[str, str], unavailable: Mapping[str, str]
+) -> list[str]:
+    """Return one line instead of those of `endpoints_text`, or none if there is no endpoint."""
+    clauses = []
+    if addresses:
+        clauses.append(f"{len(addresses)} open (`tenfold env` prints the client settings)")
+    if unavailable:
+        clauses.append(f"unavailable: {', '.join(_protocol_names(settings, endpoint) for endpoint in unavailable)}")
+    return [f"endpoints: {'; '.join(clauses)}; see `tenfold status --verbose`"] if clauses else []
 
 
 def unavailable_text(settings: ProtocolSettings | None, unavailable: Mapping[str, str]) -> list[str]:

@@ -24,6 +24,8 @@ async function call(path, options) {
   throw new ApiError(isJson ? JSON.parse(text).error : text, response.status);
 }
 
+export const REPORT_URL = `/report?${new URLSearchParams({ token })}`;
+
 export function get(path, parameters = {}) {
   return call(`${path}?${new URLSearchParams(parameters)}`);
 }

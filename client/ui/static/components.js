@@ -45,7 +45,7 @@ export function refusalBanner() {
 }
 
 export function statusBadge(node) {
-  return badge(node.status, STATUS_TONES[node.status]);
+  return node.is_cut_off ? badge("cut off", "bad") : badge(node.status, STATUS_TONES[node.status]);
 }
 
 export function nodeName(name) {

@@ -8,6 +8,13 @@ export function plural(count, noun) {
   return `${count} ${noun}${count === 1 ? "" : "s"}`;
 }
 
+/** Count shards. The metadata shard is named apart, so that no count exceeds that of the ring. */
+export function countShards(shards) {
+  const count = shards.filter((shard) => shard.shard !== METADATA_SHARD).length;
+  if (count === shards.length) return plural(count, "shard");
+  return count ? `${plural(count, "shard")} and the metadata` : "The metadata";
+}
+
 export function shardName(shard) {
   return shard === METADATA_SHARD ? "Metadata" : `Shard ${shard}`;
 }
@@ -60,14 +67,16 @@ export function clusterHealth() {
   if (nodes.every((node) => node.status === "down")) return { tone: "bad", text: "Cluster is stopped" };
   if (notUp.length === nodes.length) return { tone: "bad", text: "No node responds" };
 
-  const withoutMajority = shards.filter((shard) => !hasMajority(shard)).length;
-  const withoutLeader = shards.filter((shard) => !shard.leader).length;
-  if (withoutMajority) return { tone: "bad", text: `${plural(withoutMajority, "shard")} without a majority` };
-  if (withoutLeader) return { tone: "warning", text: `${plural(withoutLeader, "shard")} without a leader` };
+  const withoutMajority = shards.filter((shard) => !hasMajority(shard));
+  const withoutLeader = shards.filter((shard) => !shard.leader);
+  if (withoutMajority.length) return { tone: "bad", text: `${countShards(withoutMajority)} without a majority` };
+  if (withoutLeader.length) return { tone: "warning", text: `${countShards(withoutLeader)} without a leader` };
   const failing = stalledShards().filter((shard) => shard.errors).length;
   if (failing) return { tone: "bad", text: `Requests fail in ${plural(failing, "shard")}` };
-  if (notUp.length === 1) return { tone: "warning", text: `Serving, with ${notUp[0].name} ${notUp[0].status}` };
-  if (notUp.length) return { tone: "warning", text: `Serving, without ${notUp.length} nodes` };
+  const missing = nodes.filter((node) => node.status !== "up" || node.is_cut_off);
+  if (missing.length > 1) return { tone: "warning", text: `Serving, without ${missing.length} nodes` };
+  const [node] = missing;
+  if (node) return { tone: "warning", text: `Serving, with ${node.name} ${node.is_cut_off ? "cut off" : node.status}` };
   if (faults.length) return { tone: "warning", text: `Serving, with ${plural(faults.length, "fault")}` };
   if (deliveryProblems().length) return { tone: "warning", text: "Serving, with undelivered messages" };
   return { tone: "good", text: "Healthy" };

@@ -1,6 +1,7 @@
 """What `status`, `ring` and `heal` say about an outage, on a real `LocalCluster` in virtual time."""
 
 import json
+import re
 
 import pytest
 from structlog.testing import capture_logs
@@ -67,9 +68,12 @@ def test_status_and_ring_name_a_dead_replica_and_one_that_is_cut_off(tmp_path, c
         await poll_until(lambda: has_no_leader(cluster, 1), 30, "the leader steps down")
 
         cause = f": {dead} is down and {isolated} is cut off\n"
-        table, *_, warnings = (await shown(lifecycle.status, cluster)).split("\n\n")
+        health, table, warnings = (await shown(lifecycle.status, cluster)).split("\n\n")[:3]
         assert warnings.startswith(f"{isolated}: cut off from {', '.join(others)}\n") and cause in warnings
-        assert "cut off" not in table
+        assert health.startswith("unavailable: ") and f"{isolated} is cut off" in " ".join(health.split())
+        assert re.search(f"{isolated} .* cut off", table) and re.search(
+            f"{isolated} .* cut off", repr(await cluster.status())
+        )
         ring = await shown(lifecycle.ring, cluster)
         assert f"[{isolated}]" in ring and f"({dead})" in ring and f"[{healthy}]" not in ring and cause in ring
 
@@ -79,6 +83,28 @@ def test_status_and_ring_name_a_dead_replica_and_one_that_is_cut_off(tmp_path, c
         assert [node["node"] for node in status["nodes"] if "cut off" in node.get("trouble", "")] == [isolated]
 
     run_on_cluster(tmp_path, scenario, nodes=5, shards=2)
+
+
+def test_status_begins_with_the_health_and_shows_no_node_as_both_down_and_up(tmp_path, capsys):
+    async def scenario(host, cluster):
+        async def health():
+            await lifecycle.status(cluster, Output(json_wanted=False), verbose=True)
+            first, *others = capsys.readouterr().out.splitlines()
+            assert not any({"up", "down"} <= set(line.split()) for line in others)
+            return first
+
+        assert await health() == "healthy: 3 nodes are running, and every shard has a leader"
+        await cluster.kill("n1")
+        await cluster.wait_ready()
+        assert await health() == "degraded: n1 is down; every shard has a leader"
+        await cluster.kill("n2")  # The idle leaders on n3 do not notice that yet.
+        assert (
+            await health() == "unavailable: 2 of 2 shards and the metadata shard have no majority; n1 and n2 are down"
+        )
+        await cluster.heal()
+        assert len(await cluster.leaders()) == 3 and all(status.reply for status in await cluster.status())
+
+    run_on_cluster(tmp_path, scenario, nodes=3, shards=2)
 
 
 def test_heal_names_the_command_that_gives_a_node_its_share_again(tmp_path):

@@ -98,7 +98,7 @@ def test_lag_is_measured_from_the_highest_commit_index_and_ignores_unresponsive_
         (responding("n1", clock_trouble="its clock is ahead"), {"trouble": "its clock is ahead"}),
         (unresponsive("n2", Condition.DOWN), {"state": "down", "pid": "-", "leads": "-", "trouble": ""}),
         (unresponsive("n2", Condition.PAUSED), {"state": "paused", "pid": 9, "trouble": ""}),
-        (unresponsive("n2", Condition.RUNNING), {"replicas": "-", "trouble": "not responding"}),
+        (unresponsive("n2", Condition.RUNNING), {"replicas": "-", "state": "unresponsive"}),
         (replace(unresponsive("n2", Condition.DOWN), trouble="node: no state"), {"trouble": "node: no state"}),
     ],
 )

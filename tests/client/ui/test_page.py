@@ -96,6 +96,18 @@ def test_killing_a_node_shows_new_leaders(ui, dashboard):
     expect_health(ui, "Healthy")
 
 
+def test_a_node_that_is_cut_off_looks_cut_off_until_it_is_reconnected_or_healed(ui):
+    node = ui.get_by_label("Node n2", exact=True)
+    for undo in ("Reconnect n2", "Heal everything"):
+        press(ui, "Partition n2")
+        expect(ui.get_by_label("Latest action")).to_contain_text("tenfold fault partition n2")
+        expect(node.locator(".badge")).to_have_text("cut off")
+        expect_health(ui, "Serving, with n2 cut off")
+        press(ui, undo)
+        expect_health(ui, "Healthy")
+        expect(node.locator(".badge")).to_have_text("up")
+
+
 def expect_no_clipping(ui):
     clipped = "boxes => boxes.filter(box => box.scrollWidth > box.clientWidth).map(box => box.outerHTML.slice(0, 80))"
     boxes = "html, .clients, .client-figures > div, .clients td, .placement .scroll, .grid td"
@@ -122,6 +134,9 @@ def test_clients_show_a_lease_running_out_and_a_killed_node(ui, client):
     expect(clients.get_by_label("Verdict")).to_contain_text("verdict: ok")
     expect(clients.locator("td[data-label=lost]")).to_have_text(["0"] * 6)
     assert client.kv.count("tenfold-watch") == 0
+    with ui.expect_popup() as report:
+        clients.get_by_label("Verdict").get_by_role("link").click()
+    expect(report.value.locator(".chart-plot").first).to_be_visible()  # Its scripts draw that.
 
 
 @pytest.mark.extended
@@ -135,7 +150,7 @@ def test_an_outage_is_explained_beside_the_nodes_and_in_the_traffic_view(ui):
     expect(stalls).to_contain_text(re.compile("failing for .* Shards 1, 2, 3: no majority: n1 is down and n2 does not"))
     expect(stalls).to_contain_text("unreadable for now")
     open_view(ui, "Traffic")
-    expect(ui.get_by_label("Outage")).to_contain_text(f"{SHARDS + 1} of {SHARDS + 1} shards cannot serve requests")
+    expect(ui.get_by_label("Outage")).to_contain_text(f"{SHARDS} shards and the metadata cannot serve requests")
     expect(ui.get_by_role("region", name="Requests of the clients")).to_contain_text("errors per second")
     expect(ui.get_by_role("region", name="Errors per second")).not_to_contain_text("No errors")
     open_view(ui, "Cluster")
@@ -272,7 +287,7 @@ def test_the_page_works_without_a_majority_and_across_a_restart(ui, dashboard, c
     press(ui, "Pause n1")
     expect(ui.get_by_label("Node n1")).to_contain_text("paused")
     press(ui, "Kill n2")
-    expect_health(ui, f"{SHARDS + 1} shards without a majority")
+    expect_health(ui, f"{SHARDS} shards and the metadata without a majority")
     ui.get_by_label("Find a key").fill("survivor")
     expect(ui.get_by_label("Location of the key")).to_contain_text("which has no leader")
     press(ui, "Kill n1")

@@ -13,3 +13,8 @@ def test_endpoints_are_listed_by_their_protocol_names():
         "  sql is unavailable: no Postgres",
     ]
     assert view.endpoints_text(None, {"kafka": "h:2"}, {})[1] == "  h:2  kafka"
+
+
+def test_folded_endpoints_take_one_line_that_names_the_unavailable_ones():
+    (line,) = view.folded_endpoints_text(None, {"aws": "h:1", "kafka": "h:2"}, {"postgres": "no Postgres"})
+    assert line.startswith("endpoints: 2 open") and "unavailable: sql;" in line

@@ -1,5 +1,6 @@
 // The card of the Cluster view in which the clients of `tenfold chaos watch` report what they experience.
 
+import { REPORT_URL } from "../api.js";
 import { formatClock, formatDuration, toneClass } from "../charts.js";
 import { actionButton, badge, card, table } from "../components.js";
 import { plural, shardName } from "../health.js";
@@ -117,7 +118,7 @@ function outcomeBanner({ verdict, reason, report }) {
       verdict === "ok" && "No acknowledged write was lost, and the lock had one holder at a time. ",
       reason,
     ),
-    report && h("p", { class: "muted" }, "Report: ", h("code", {}, report)),
+    report && h("p", { class: "muted" }, "Report: ", h("a", { href: REPORT_URL, target: "_blank" }, report)),
   );
 }
 

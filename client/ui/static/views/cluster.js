@@ -18,12 +18,12 @@ function nodeFacts(node) {
   const { shards } = store.cluster;
   const replicas = shards.filter((shard) => shard.replicas.some((replica) => replica.node === node.name)).length;
   const reason = node.sample.refusal || node.trouble || "no reply";
-  if (node.status !== "up") return [`holds ${plural(replicas, "shard")}`, reason];
+  if (node.status !== "up") return [plural(replicas, "replica"), reason];
   const led = shards.filter((shard) => workingLeader(shard) === node.name).length;
   const { resident_bytes: memoryBytes, cpu_cores: cores } = node.sample;
   const postgres = store.cluster.postgres.primary === node.name ? " · Postgres primary" : "";
   return [
-    `leads ${led} of ${plural(replicas, "shard")}${postgres}`,
+    `${plural(replicas, "replica")}, leads ${led}${postgres}`,
     `${Math.round(memoryBytes / 2 ** 20)} MiB · ${Math.round(cores * 100)}% CPU`,
   ];
 }
@@ -42,7 +42,7 @@ function nodeCard(node) {
   const [placement, resources] = nodeFacts(node);
   return h(
     "li",
-    { key: node.name, class: `card node ${node.status}`, "aria-label": `Node ${node.name}` },
+    { key: node.name, class: `card node ${node.is_cut_off ? "cut-off" : node.status}`, "aria-label": `Node ${node.name}` },
     h(
       "div",
       { class: "node-title" },
@@ -59,6 +59,18 @@ function nodeCard(node) {
       { class: "buttons" },
       node.buttons.map((button) => actionButton(button, { subject: node.name })),
     ),
+  );
+}
+
+/** The buttons that concern no single node. Heal keeps its place, so that a fault moves no other button. */
+function clusterButtons() {
+  const { nodes, faults, is_local: isLocal } = store.cluster;
+  const canHeal = faults.length > 0 || (isLocal && nodes.some((node) => node.status !== "up" || node.sample.disk_full));
+  return h(
+    "li",
+    { class: "cluster-buttons" },
+    actionButton(store.setup.heal, { className: canHeal ? "primary" : "", isDisabled: !canHeal }),
+    isLocal && actionButton(store.setup.add_node),
   );
 }
 
@@ -123,7 +135,6 @@ function ringCard() {
 
 export function clusterView() {
   const { nodes, shards } = store.cluster;
-  const addNode = store.cluster.is_local && h("li", { class: "add-node" }, actionButton(store.setup.add_node));
   const events = store.events.filter((event) => !ROUTINE_EVENTS.includes(event.name)).slice(-EVENTS_SHOWN);
   return [
     store.cluster.is_local && nodes.every((node) => node.status === "down") && stoppedBanner(),
@@ -131,7 +142,7 @@ export function clusterView() {
       h("p", { class: "banner tone-bad" }, "Postgres has no primary. Its connections broke, and new ones wait."),
     refusalBanner(),
     deliveryBanner(),
-    h("ul", { class: "nodes", "aria-label": "Nodes" }, nodes.map(nodeCard), addNode),
+    h("ul", { class: "nodes", "aria-label": "Nodes" }, nodes.map(nodeCard), clusterButtons()),
     clientsCard(),
     shards.length
       ? h("div", { class: "placement" }, ringCard(), replicaGrid(lookup.location?.shard))

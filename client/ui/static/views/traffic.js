@@ -3,7 +3,7 @@
 import { get } from "../api.js";
 import { LaneChart, TimeChart, formatClock, formatDuration, formatNumber, toneClass } from "../charts.js";
 import { badge, card, chart, emptyState, eventList, refusalBanner, segmented, table } from "../components.js";
-import { plural, refusingNodes, stalledShards, workingLeader } from "../health.js";
+import { countShards, refusingNodes, stalledShards, workingLeader } from "../health.js";
 import { h } from "../render.js";
 import { latestTime, redraw, store } from "../store.js";
 import {
@@ -78,9 +78,9 @@ function outageBanner() {
   const { nodes, shards } = store.cluster;
   const failing = stalledShards().filter((shard) => shard.errors);
   const isUnavailable = (shard) => !workingLeader(shard) || failing.some((other) => other.shard === shard.shard);
-  const unavailable = shards.filter(isUnavailable).length;
-  if (!unavailable && nodes.some((node) => node.status === "up")) return null;
-  const subject = unavailable ? `${unavailable} of ${plural(shards.length, "shard")}` : "The cluster";
+  const unavailable = shards.filter(isUnavailable);
+  if (!unavailable.length && nodes.some((node) => node.status === "up")) return null;
+  const subject = unavailable.length ? countShards(unavailable) : "The cluster";
   return h(
     "div",
     { class: "banner outage tone-bad", role: "alert", "aria-label": "Outage" },
