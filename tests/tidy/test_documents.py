@@ -28,6 +28,8 @@ EXTENDED_PAGES = frozenset(
 """Pages with slow examples, whose commands also have tests of their own."""
 ALONE_PAGES = frozenset({"docs/guides/failover.md"})
 """Pages whose examples must keep a rate."""
+TIMED_PAGES = frozenset({"docs/guides/ci.md"})
+"""Slow pages that expect the verdict ok, which takes a host without other clusters."""
 
 
 def test_the_readme_has_something_to_run():
@@ -93,6 +95,8 @@ def test_a_command_that_does_not_parse_is_detected(line):
 def marks_of(name):
     if name in ALONE_PAGES:
         return [pytest.mark.alone]
+    if name in TIMED_PAGES:
+        return [pytest.mark.extended, pytest.mark.timed]
     is_slow = name in EXTENDED_PAGES or any(block.slow for block in runnable()[name])
     return [pytest.mark.extended] if is_slow else []
 

@@ -113,6 +113,16 @@ def test_invalid_arguments_are_reported(sim, arguments, message):
     assert result.code == 64 and message in result.err.splitlines()[-1] and not result.out, result.err
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("verbose", [False, True])
+def test_a_passing_run_of_many_seeds_begins_with_its_verdict_and_is_short(sim, verbose):
+    line = "run --seeds 1..12 --duration 3s --faults none --nodes 3 --shards 1 --clients 1"
+    result = sim(*line.split(), *(["--verbose"] if verbose else []))
+    assert result.out.startswith("ok: 12 of 12 seeds ok")
+    assert ("seed 12: ok" in result.err) == ("nodes-clean" in result.out) == verbose
+    assert verbose or len((result.err + result.out).splitlines()) <= 15
+
+
 def test_a_case_takes_no_option_that_it_would_ignore(sim, tmp_path):
     path = tmp_path / "case.json"
     cases.write(Case(Options(seed=1, duration_s=1.0, schedule=())), path)
