@@ -57,8 +57,10 @@ def delete_after_exit(directory: Path) -> None:
     def hand_over() -> None:
         if os.getpid() == owner_pid and directory.exists():  # A forked child inherits the handler.
             command = [sys.executable, "-P", "-m", __name__, CleanupAction.DELETE, str(directory)]
-            silent = [(os.POSIX_SPAWN_OPEN, stream, os.devnull, os.O_RDWR, 0) for stream in range(3)]
-            os.posix_spawn(sys.executable, command, node_command.environment(), file_actions=silent, setsid=True)
+            null, environment = subprocess.DEVNULL, node_command.environment()
+            subprocess.Popen(
+                command, stdin=null, stdout=null, stderr=null, cwd="/", env=environment, start_new_session=True
+            )
 
     atexit.register(hand_over)
 

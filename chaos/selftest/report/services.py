@@ -66,12 +66,10 @@ def service_rows(check: CheckResult) -> Iterator[ServiceRow]:
 
 
 def fold_passed_services(rows: Sequence[ServiceRow]) -> Sequence[ServiceRow]:
-    """Replace the rows that are ok with a single one, if there are more than those of the core and the cluster."""
-    passed = [row.service for row in rows if row.result == Verdict.OK]
-    if len(passed) <= len(CORE_SERVICES) + 1:
-        return rows
+    """Replace the rows that are ok with a single one, if there are several."""
     others = [row for row in rows if row.result != Verdict.OK]
-    return [*others, ServiceRow(f"{len(passed)} services", Verdict.OK, "", "")]
+    passed = len(rows) - len(others)
+    return [*others, ServiceRow(f"{passed} services", Verdict.OK, "", "")] if passed > 1 else rows
 
 
 def describe_partial_scope(assessments: Iterable[Assessment]) -> str:

@@ -120,14 +120,23 @@ def _screen(check: CheckResult, lines_max: int) -> list[str]:
         *_first_findings(f"{check.low_confidence_label}: ", check.shown_low_confidence_reasons, limit),
     ]
     above, below = _paragraphs(totals), _paragraphs(map(one_line, remarks))
-    services = align_columns([SERVICE_COLUMNS, *fold_passed_services([*service_rows(check)])])
     below += _paragraphs(lock_wait_lines(check))
-    room = lines_max - len(above) - len(below) - len(_paragraphs(services)) - 1
-    below += _paragraphs(_shorten(_timeline(check), room), services)
+    below += _tables(check, lines_max - len(above) - len(below))
     explanations = explain_violations(check)
     # If many services have a violation, their explanations push the rest off the screen.
     free_lines = max(min(count_wanted_lines(explanations), EXPLANATION_LINES_MAX), lines_max - len(above + below) - 1)
     return [*above, *_paragraphs(explanation_lines(explanations, free_lines)), *below]
+
+
+def _tables(check: CheckResult, lines_max: int) -> list[str]:
+    """Return the timeline and the services. To fit, the former is shortened, and then the services that are ok."""
+    rows = [*service_rows(check)]
+    for shown in (rows, fold_passed_services(rows)):
+        services = _paragraphs(align_columns([SERVICE_COLUMNS, *shown]))
+        lines = [*_paragraphs(_shorten(_timeline(check), lines_max - len(services) - 1)), *services]
+        if len(lines) <= lines_max:
+            break
+    return lines
 
 
 def _timeline(check: CheckResult) -> list[str]:
