@@ -33,7 +33,7 @@ from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee, Gu
 from tenfold.chaos.selftest.checkers.leaders import was_starved
 from tenfold.chaos.selftest.checkers.losses import explain_loss
 from tenfold.chaos.selftest.checkers.node_exceptions import NODES_CLEAN
-from tenfold.chaos.selftest.checkers.occasions import with_advice_on_victims
+from tenfold.chaos.selftest.checkers.occasions import with_advice_on_timeline, with_advice_on_victims
 from tenfold.chaos.selftest.checkers.outage_causes import explain_outages
 from tenfold.chaos.selftest.checkers.outages import find_outages, find_stalls_without_fault
 from tenfold.chaos.selftest.checkers.result import (
@@ -115,7 +115,7 @@ def check_history(history: History, path: Path) -> CheckResult:
         settings=describe_settings(history.header),
         faults=find_reported_faults(history),
         disturbances=Disturbances(history),
-        guarantees=withdraw_overlapping(check.guarantees),
+        guarantees=withdraw_overlapping(with_advice_on_timeline(check.guarantees, history)),
     )
 
 

@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from tenfold.chaos.selftest.checkers.disturbances import ELECTED
 from tenfold.chaos.selftest.history import (
     CLUSTER,
     NEMESIS,
@@ -91,6 +92,7 @@ class Journal:
         self._replicas: dict[int, list[str]] = {}
         self._replicas_seen_ns = 0
         self._moves = deque[Event]()
+        self._leaders: defaultdict[int, deque[Event]] = defaultdict(deque)
         self._dropped = defaultdict[str, Totals](Totals)
         self._dropped_faults = 0
         self._complete_since_ns = 0
@@ -154,6 +156,13 @@ class Journal:
             self._replicas[shard] = nodes
         self._replicas_seen_ns = now_ns
 
+    def note_leaders(self, leaders: Iterable[tuple[int, str, int]]) -> None:
+        """Record who leads now. Each item is a shard, its leader and its term."""
+        for shard, node, term in leaders:
+            events = self._leaders[shard]
+            if not events or events[-1].term < term:
+                events.append(Event(0, self.now_ns(), CLUSTER, "ok", ELECTED, node=node, shard=shard, term=term))
+
     # -- dropping ------------------------------------------------------------------------------------------------------
 
     def drop_old(self) -> None:
@@ -176,7 +185,7 @@ class Journal:
         return operation.invoked in self._pinned
 
     def _drop_faults(self, cutoff_ns: int) -> None:
-        """Drop the faults and moves before the window, whose outages the history could no longer show."""
+        """Drop the faults, moves and leaders before the window, whose outages the history could no longer show."""
         for fault in [fault for fault in self.faults if fault.end_ns is not None and not self._pinned]:
             if (fault.end_ns or 0) < cutoff_ns:
                 self.faults.remove(fault)
@@ -184,6 +193,9 @@ class Journal:
         while len(self.faults) > FAULTS_MAX:  # Beside a violation they stay for longer, because they may explain it.
             self.faults.popleft()
             self._dropped_faults += 1
+        for events in self._leaders.values():
+            while len(events) > 1 and events[1].time < cutoff_ns:
+                events.popleft()
         while self._moves and self._moves[0].time < cutoff_ns:
             move = self._moves.popleft()
             assert move.shard is not None and move.voters is not None
@@ -213,6 +225,7 @@ class Journal:
         header = make_header(seed, options, {**cluster, "replicas": self._replicas_for_header()})
         operations = self._pinned | {op.invoked: op for filed in self._filed for op in filed.operations}
         events = [*_operation_events(operations.values()), *self._fault_events(), *self._moves]
+        events += itertools.chain.from_iterable(self._leaders.values())
         events.sort(key=lambda event: event.time)  # It is stable, so events of the same instant keep their order.
         encoder = msgspec.json.Encoder()
         with path.open("wb") as file:

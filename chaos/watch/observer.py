@@ -19,6 +19,7 @@ from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
 from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.nemesis.catalog import DOWN, SILENT, step_named
 from tenfold.chaos.nemesis.effects import Step
+from tenfold.chaos.selftest.checkers.shard_health import ShardHealth, assess_shard
 from tenfold.chaos.watch.figures import Tone
 from tenfold.chaos.watch.journal import WINDOW_S, Journal, ObservedFault
 from tenfold.client.client import Client
@@ -28,7 +29,6 @@ from tenfold.cluster.faults.controller import Faults
 from tenfold.cluster.faults.kinds import ENDPOINT_KINDS, Kind
 from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.formats.counts import join_names
-from tenfold.cluster.membership.contact import find_cut_off
 from tenfold.cluster.node_address import NodeAddress, recipient_of
 from tenfold.cluster.ports import Channel, Stream
 from tenfold.cluster.telemetry.events import MEMBER_ADDED, MEMBER_REMOVED, NODE_RESTARTED, Category
@@ -123,6 +123,7 @@ class Observer:
         self._follow_nodes(sample, relayed)
         self._shards = {shard.shard: shard for shard in sample.shards}
         self._journal.note_replicas({shard.shard: _voters(shard) for shard in sample.shards})
+        self._journal.note_leaders((shard.shard, shard.leader, shard.term) for shard in sample.shards if shard.leader)
         self._may_miss_rules |= any(event.category in (Category.FAULT, Category.NODE) for event in sample.events)
         self._may_miss_rules |= any(node.state is NodeState.UP and not node.has_telemetry for node in sample.nodes)
         if self._may_miss_rules or self._rules:
@@ -232,7 +233,7 @@ class Observer:
     def is_serving(self, shard: int) -> bool:
         """Return whether the last sample shows a leader with a majority."""
         sample = self._shards.get(shard)
-        return sample is not None and bool(sample.leader) and self._has_majority(sample, self._find_troubles(sample))
+        return sample is not None and bool(sample.leader) and self._assess(sample).has_majority
 
     def explain(self, shard: int) -> str:
         """Return why a shard may not be answering, as far as the last sample shows it.
@@ -246,9 +247,9 @@ class Observer:
         if sample is None or not self._nodes.keys() >= set(_voters(sample)):
             outage = self._list_outages().get(shard)
             return (outage.describe() if outage else "") or "no answer yet"
-        troubles = self._find_troubles(sample)
+        has_majority, troubles = self._assess(sample)
         causes = join_names([f"{node} {clause}" for node, clause in troubles.items()])
-        if not self._has_majority(sample, troubles):
+        if not has_majority:
             return f"no majority: {causes}"
         if not sample.leader or sample.leader in troubles:
             return f"no leader: {causes}" if troubles else "no leader"
@@ -256,29 +257,21 @@ class Observer:
         faults = [f"the fault {rule.kind} {rule.target} is in force" for rule in rules]
         return causes or join_names(faults) or f"waiting for its leader, {sample.leader}"
 
-    def _has_majority(self, shard: ShardSample, troubles: Mapping[str, str]) -> bool:
-        return 2 * len(troubles) < len(_voters(shard))
-
-    def _find_troubles(self, shard: ShardSample) -> dict[str, str]:
-        """Return a clause for each voter on which the shard cannot count."""
-        cut_off = self._find_cut_off()
+    def _assess(self, shard: ShardSample) -> ShardHealth:
         quarantined = {replica.node for replica in shard.replicas if replica.role == "quarantined"}
-        voters = _voters(shard)
-        troubles = {}
-        for node in filter(None, map(self._nodes.get, voters)):
+        failures = {}
+        for node in self._nodes.values():
             if node.state is not NodeState.UP:
-                troubles[node.node] = self._describe_failure(node)
-            elif not set(cut_off.get(node.node, ())).isdisjoint(voters):
-                troubles[node.node] = "is cut off"
+                failures[node.node] = self._describe_failure(node)
             elif node.disk_full:
-                troubles[node.node] = "has a full disk"
+                failures[node.node] = "has a full disk"
             elif node.trouble:
-                troubles[node.node] = f"is unhealthy ({node.trouble})"
+                failures[node.node] = f"is unhealthy ({node.trouble})"
             elif node.node in quarantined:
-                troubles[node.node] = "has quarantined its replica"
-        return troubles
+                failures[node.node] = "has quarantined its replica"
+        return assess_shard([_voters(shard)], failures, self._find_lost_peers(), "is cut off")
 
-    def _find_cut_off(self) -> dict[str, list[str]]:
+    def _find_lost_peers(self) -> dict[str, set[str]]:
         """The nodes need a while to miss each other, whereas a rule shows a partition at once."""
         up = {name: node for name, node in self._nodes.items() if node.state is NodeState.UP}
         lost_peers = {name: self._nodes.keys() - {name, *node.peers_up} for name, node in up.items()}
@@ -287,7 +280,7 @@ class Observer:
                 if source in up and destination in up:
                     lost_peers[source].add(destination)
                     lost_peers[destination].add(source)
-        return find_cut_off(lost_peers)
+        return lost_peers
 
 
 def _voters(shard: ShardSample) -> list[str]:

@@ -14,8 +14,10 @@ import msgspec
 from tenfold.chaos.base.report.markup import format_count, format_duration
 from tenfold.chaos.selftest.checkers.fault_periods import find_reported_faults
 from tenfold.chaos.selftest.checkers.injected_faults import injected_faults
+from tenfold.chaos.selftest.checkers.outage_causes import explain_outages
 from tenfold.chaos.selftest.checkers.register import DURABLE, check_registers
 from tenfold.chaos.selftest.checkers.result import CheckResult, Witness, build_result, summary_figures, verdict_for
+from tenfold.chaos.selftest.checkers.settings import describe_settings
 from tenfold.chaos.selftest.history import WATCHER_OPTION, History, HistoryError
 from tenfold.chaos.selftest.verdict import combine_results
 from tenfold.chaos.watch.figures import LOCK, TITLES
@@ -73,6 +75,8 @@ def check_watch(history: History, path: Path) -> CheckResult:
         explanation=_explain_dropping(summary),
         workloads=results,
         faults=find_reported_faults(history),
+        settings=describe_settings(history.header),
+        outages=explain_outages(history),
     )
 
 

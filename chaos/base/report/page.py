@@ -98,6 +98,7 @@ class LineChart(msgspec.Struct, tag="lines", rename="camel"):
     """Unless this is None, these bands are drawn instead of those of the run's faults."""
     extent: list[float] = []
     """Further values that the vertical axis must cover, so that several charts can have the same one."""
+    height: int = 190
 
 
 class CurveChart(msgspec.Struct, tag="curves", rename="camel"):
@@ -146,6 +147,8 @@ class Heading(NamedTuple):
     notes: Sequence[Content]
     figures: Sequence[tuple[str, str]]
     """The main numbers of the run, each as a label and a formatted value."""
+    account: Sequence[tuple[str, Sequence[str]]] = ()
+    """What happened, as labels with their sentences."""
 
 
 class Page:
@@ -214,6 +217,10 @@ def _render_heading(heading: Heading) -> Html:
     """Return the box at the top of the page, with the verdict, its notes and the figures."""
     symbol = {"good": "✓", "warning": "?", "bad": "✕"}[heading.tone]
     figures = (element("div", element("dt", label), element("dd", value)) for label, value in heading.figures)
+    account = [
+        (element("dt", label), element("dd", (element("p", line) for line in lines)))
+        for label, lines in heading.account
+    ]
     return element(
         f"header.card.verdict.tone-{heading.tone}",
         element("span.verdict-symbol", symbol, aria_hidden="true"),
@@ -221,6 +228,7 @@ def _render_heading(heading: Heading) -> Html:
             "div",
             element("h1", element("strong", f"{heading.verdict}."), " ", heading.sentence),
             element("p.muted", heading.subject),
+            element("dl.account", account) if account else None,
             element("ul", (element("li", note) for note in heading.notes)) if heading.notes else None,
         ),
         element("dl.figures", figures),

@@ -74,6 +74,7 @@ def check_availability(history: History, health: NodeHealth) -> tuple[Assessment
     starved = []
     occasions = []
     protocols = set()
+    excused = []
     for request in (event for event in history.cluster_events if event.f == CANARY):
         interval = Interval(request.occurred_ns or 0, request.time)
         late = _late_waits(health, request, interval)
@@ -84,6 +85,8 @@ def check_availability(history: History, health: NodeHealth) -> tuple[Assessment
         elif request.type == "ok" and _is_occasion(health, request, interval):
             occasions.append(interval.end_ns - interval.start_ns)
             protocols.add(request.protocol)
+        elif not any(health.healthy_majorities(request.voters or (), interval)):
+            excused.append(interval.end_ns - interval.start_ns)
     if starved and not violations:
         waited_s = max(wait.length_ns for wait in starved) / SECOND_NS
         advice = f"a request waited {waited_s:.1f} s, but the host starved the nodes; run it on a quieter host"
@@ -94,6 +97,8 @@ def check_availability(history: History, health: NodeHealth) -> tuple[Assessment
     )
     if names := sorted(filter(None, protocols)):
         evidence += f"; also over {', '.join(names)}"
+    if max(excused, default=0) > max([SECOND_NS, *occasions]):
+        evidence += f"; without a healthy majority, requests waited up to {max(excused) / SECOND_NS:.1f} s"
     return AVAILABLE.assess(len(occasions), evidence, violations), violations
 
 

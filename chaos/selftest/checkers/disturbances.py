@@ -19,7 +19,7 @@ from tenfold.cluster.grouping import group_by_key
 from tenfold.cluster.types import META_SHARD
 
 ELECTED = "elected"
-"""The event of `CLUSTER` which says that `node` has led `shard` in `term` since `occurred_ns`, or since its time."""
+"""The event of `CLUSTER` with which `chaos watch` records that it has first seen `node` lead `shard` in `term`."""
 RECOVERIES: Mapping[str, str] = {
     Situation.SNAPSHOT_INSTALLED: "installed a snapshot",
     Situation.RESTART_FROM_STATE: "restarted from its stored state",

@@ -40,6 +40,10 @@ class FaultPeriod:
     injected_ns: int = 0
     """When a lasting fault had taken effect, or 0 if it never did."""
     cut_links: Sequence[tuple[str, str]] = ()
+    entry: int | None = None
+    """The entry of the timeline that asked for it."""
+    undoing_ns: int = 0
+    """When the step began that ended a lasting fault, such as the restart, or 0 if none did."""
 
     @property
     def step(self) -> Step:
@@ -82,10 +86,12 @@ def find_fault_periods(history: History) -> list[FaultPeriod]:
             elif subject in lasting and lasting[subject].step == step:
                 lasting[subject].injected_ns = event.time
         elif subject in lasting and not step.noun:  # This step is no fault itself, so it undoes the node's fault.
+            lasting[subject].undoing_ns = event.time
             by_final_step[event.f, subject] = lasting.pop(subject)
         else:
             period = FaultPeriod(standard_fault_name(event.f), event.node, event.note or "", event.time, history.end_ns)
             period.joint_fault = event.joint_fault or ""
+            period.entry = event.entry
             period.delay_ms = event.delay_ms
             period.cut_links = event.links or ()
             periods.append(period)

@@ -7,6 +7,7 @@ files counts, because a delay or a clock jump puts no data at risk.
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterable
@@ -16,14 +17,20 @@ from msgspec import structs
 from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.selftest.checkers.fault_reach import FaultReach, damages_only_blobs
-from tenfold.chaos.selftest.checkers.guarantees import Assessment
+from tenfold.chaos.selftest.checkers.guarantees import Assessment, GuaranteeResult
 from tenfold.chaos.selftest.checkers.injected_faults import Injection, find_injections
+from tenfold.chaos.selftest.checkers.timeline import entries_of
 from tenfold.chaos.selftest.history import NEVER_NS, History, Operation
+from tenfold.cluster.renamed import standard_fault_name
 from tenfold.cluster.types import META_SHARD
 
 ADD_KILLS = "add --faults kill, or raise --duration"
 """The advice for a guarantee that needs such a fault."""
 AIM_AT_DATA = "no fault hit a replica of its data; aim one at `leader`, or raise --duration"
+ADD_FAULT = re.compile(r"add --faults ([\w-]+)")
+ANOTHER_FAULT = "add a {} of one node to the timeline, while the others are healthy"
+ADD_REPLICAS = re.compile(r"^use (at least three|several) replicas, and |, with at least three replicas$")
+REPLICAS_ADVISED = 3
 
 RISKS = Effect.TAKES_DOWN | Effect.STOPS_CLEANLY | Effect.LOSES_DATA
 ANY_EFFECT = ~Effect.NONE
@@ -102,6 +109,24 @@ def with_advice_on_victims(rows: list[Assessment], history: History) -> list[Ass
     if not any(row.evidence == ADD_KILLS for row in rows) or not NodeFaults(history).have_all_missed:
         return rows
     return [structs.replace(row, evidence=AIM_AT_DATA) if row.evidence == ADD_KILLS else row for row in rows]
+
+
+def with_advice_on_timeline(rows: Iterable[Assessment], history: History) -> list[Assessment]:
+    """Return the rows without the advice to add a fault that the timeline has, or replicas that the cluster has."""
+    kinds = {standard_fault_name(entry.kind) for entry in entries_of(history)}
+    has_replicas = history.header.options.get("replicas", 0) >= REPLICAS_ADVISED
+
+    def correct(advice: str) -> str:
+        if has_replicas:
+            advice = ADD_REPLICAS.sub("", advice)
+        return ADD_FAULT.sub(lambda add: ANOTHER_FAULT.format(add[1]) if add[1] in kinds else add[0], advice)
+
+    return [
+        structs.replace(row, evidence=correct(row.evidence))
+        if kinds and row.result is GuaranteeResult.NOT_EXERCISED
+        else row
+        for row in rows
+    ]
 
 
 def faults_of_service(history: History, service: str, effects: Effect = RISKS) -> NodeFaults:

@@ -199,7 +199,9 @@ def _split_at_faults(history: History, nodes: set[str]) -> Iterator[_Stretch]:
         unreachable = {fault.target for fault in active if fault.step.effects & Effect.CUTS_CLIENTS}
         if any(overlap_ns(hold, interval) for hold in holds):
             unreachable = nodes
-        failures = {fault.target: state for fault in active if (state := _state_during(fault))}
+        failures = {
+            node: state for fault in active if (state := _state_during(fault)) for node in fault.target.split(", ")
+        }
         yield _Stretch(interval, failures, _find_lost_peers(active, nodes, failures), frozenset(unreachable))
 
 

@@ -27,7 +27,7 @@ def _settings(header: Header) -> Iterator[str]:
         yield format_count(min(counts), "replica")
     if shards := cluster.get("shards"):
         yield format_count(shards, "shard")
-    if zones := list(dict.fromkeys(cluster.get("zones") or header.options.get("zones") or ())):
+    if zones := list(dict.fromkeys([*header.options.get("zones", ()), *cluster.get("zones", {}).values()])):
         yield f"{'zone' if len(zones) == 1 else 'zones'} {' '.join(zones)}"
     topology = msgspec.convert(cluster.get("topology") or header.options.get("topology", {}), Topology)
     if topology.round_trips:

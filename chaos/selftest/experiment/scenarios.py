@@ -27,11 +27,16 @@ def choose_scenarios(options: Options, recorder: Recorder, *, has_twin: bool) ->
         return []
     if options.timeline and not options.faults:  # This is shown if the timeline gives a probe no occasion.
         for probe in (probe for probe in probes if isinstance(probe.trigger, OnFailover)):
-            advice = f"needs a staged failover; add `faults: [{probe.guarantee.faults}]`"
-            recorder.record_probe("info", probe.name, note=advice)
+            recorder.record_probe("info", probe.name, note=_advise_staging(probe.guarantee.faults, options))
     # Like the sequences, journeys need a temporary cluster with faults, on a host that is not crowded.
     has_journeys = has_twin and options.keeps_data  # A journey would blame its call for an expected loss.
     return [*probes, *(scenario for scenario in scenarios if scenario.is_journey and has_journeys)]
+
+
+def _advise_staging(fault: str, options: Options) -> str:
+    if any(entry.kind == fault for entry in options.timeline):
+        return f"needs a staged failover, and the timeline's {fault} was none; run the workload without a timeline"
+    return f"needs a staged failover; add `faults: [{fault}]`"
 
 
 def create_stage(

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from operator import attrgetter
@@ -25,31 +24,26 @@ from tenfold.chaos.base.report.markup import (
     element,
     format_count,
     format_duration,
-    format_time,
     omission,
     section,
     shorten,
     table,
 )
-from tenfold.chaos.base.report.page import Heading, LineChart, Page, Span
-from tenfold.chaos.base.statistics import percentile
+from tenfold.chaos.base.report.page import Heading, Page, Span
 from tenfold.chaos.base.verdicts import Verdict
-from tenfold.chaos.selftest.checkers.fault_periods import find_reported_faults
-from tenfold.chaos.selftest.checkers.outages import (
-    LONG_OUTAGE_MS,
-    FaultOutage,
-    completed_requests,
-    find_outages,
-)
-from tenfold.chaos.selftest.checkers.result import CheckResult, Result, Witness, counts_as_failed
+from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_reported_faults
+from tenfold.chaos.selftest.checkers.outages import LONG_OUTAGE_MS
+from tenfold.chaos.selftest.checkers.result import CheckResult, Result, Witness
+from tenfold.chaos.selftest.checkers.settings import describe_settings
 from tenfold.chaos.selftest.checkers.situations import situation_events
-from tenfold.chaos.selftest.history import Event, Header, History, Operation
+from tenfold.chaos.selftest.history import Event, Header, History
 from tenfold.chaos.selftest.report.cases import by_turns, find_case
 from tenfold.chaos.selftest.report.guarantee_table import guarantees_section
 from tenfold.chaos.selftest.report.lock_waits import lock_waits_section
 from tenfold.chaos.selftest.report.lost_writes import lost_writes_section
-from tenfold.chaos.selftest.report.node_faults import faults_section, of_nodes
-from tenfold.chaos.selftest.report.operation_series import throughput_and_latency
+from tenfold.chaos.selftest.report.node_faults import describe_faults, faults_section, merge_by_entry, of_nodes
+from tenfold.chaos.selftest.report.outage_lines import outage_lines
+from tenfold.chaos.selftest.report.outage_sections import clients_section, outages_section
 from tenfold.chaos.selftest.report.recoveries import recoveries_section
 from tenfold.chaos.selftest.report.services import SERVICE_COLUMNS, describe_lock_expiry, service_of, service_rows
 from tenfold.chaos.selftest.report.timeline_table import timeline_section
@@ -68,9 +62,6 @@ WITNESSES_SEARCHED_MAX = 2000
 FINDINGS_MAX = 100
 NOTES_MAX = 5
 EXPLANATIONS_MAX = 10
-ERRORS_MAX = 4
-ERROR_CHARACTERS_MAX = 60
-FAULT_ROWS_MAX = 500
 FINDING_CHARACTERS_MAX = 400
 SENTENCE_CHARACTERS_MAX = 220
 TONES = {"ok": "good", "violation": "bad", "unknown": "warning"}
@@ -79,18 +70,19 @@ TONES = {"ok": "good", "violation": "bad", "unknown": "warning"}
 def write_experiment_report(path: Path, history: History, check: CheckResult, timeline: ClusterTimeline) -> None:
     """Write the report of a checked history to `path`. `timeline` has the shards' leaders and the cluster's events."""
     faults = find_reported_faults(history)
-    requests = completed_requests(history)
-    outages = find_outages(history)
-    throughput, latency = throughput_and_latency(requests, history.end_ns)
     node_faults = of_nodes(faults)
-    shaded = faults if history.program else node_faults  # The clients of a workload file are what it tests.
+    # The clients of a workload file are what it tests.
+    shaded = merge_by_entry(faults if history.program else node_faults)
     page = Page(history.end_ns / 1e9, [Span(fault.start_ns / 1e9, fault.end_ns / 1e9, fault.label) for fault in shaded])
     witnesses = _one_of_each_kind(check.witnesses())
     recoveries = recoveries_section(page, history)
     may_blame_recovery = bool(check.violations) and not history.program  # A workload file's story comes first.
+    clients = clients_section(page, history)
     sections = [
+        None if history.program else clients,
         None if history.program else summary_section(check),
         lock_waits_section(check),
+        outages_section(history, check.outages),
         faults_section(page, history.header.cluster.get("nodes", ()), node_faults),
         guarantees_section(check.guarantees),
         timeline_section(history, check.timeline),
@@ -98,21 +90,12 @@ def write_experiment_report(path: Path, history: History, check: CheckResult, ti
         _violations_section(page, replace(check, faults=faults), witnesses, situation_events(history)),
         recoveries if may_blame_recovery else None,
         *check.page_sections(page),
-        section(
-            "Throughput and latency",
-            "As the clients saw them. A shaded band is a fault.",
-            element("h3", "Requests per second"),
-            page.chart(LineChart("Requests per second", throughput)),
-            _explain_failures(requests, history.header),
-            element("h3", "Latency"),
-            page.chart(LineChart("Latency", latency, is_latency=True)),
-        ),
+        clients if history.program else None,
         leaders_section(page, timeline),
         None if may_blame_recovery else recoveries,
-        None if history.program else _outages_section(outages),
         _run_section(history.header, check),
     ]
-    page.write(path, _heading(history, check, witnesses, timeline, outages), sections)
+    page.write(path, _heading(history, check, witnesses, timeline, node_faults), sections)
 
 
 def summary_section(check: CheckResult) -> Html:
@@ -135,39 +118,48 @@ def summary_section(check: CheckResult) -> Html:
     )
 
 
-def _explain_failures(requests: Sequence[Operation], header: Header) -> Html | None:
-    """Return the most common errors of the failed requests, or None if no request failed."""
-    errors = Counter(request.error or "no error code" for request in requests if counts_as_failed(request))
-    if not errors:
-        return None
-    counts = (f"{shorten(error, ERROR_CHARACTERS_MAX)} ({count:,})" for error, count in errors.most_common(ERRORS_MAX))
-    text = f"A failed request had no effect. The most common errors were {', '.join(counts)}."
-    if not header.is_of_watcher:
-        text += (
-            " Workloads provoke some on purpose, for example by competing for a lock or by writing with an old token."
-        )
-    return element("p.muted", text)
-
-
 def _heading(
     history: History,
     check: CheckResult,
     witnesses: Sequence[Witness],
     timeline: ClusterTimeline,
-    outages: Sequence[FaultOutage],
+    node_faults: Sequence[FaultPeriod],
 ) -> Heading:
-    """Return the top of the report: the verdict, the sentence that explains it, and the main figures."""
-    result = check.result
-    cluster = history.header.cluster
+    """Return the top of the report: the verdict, the settings, what happened, and the main figures."""
     workloads = ", ".join(map(shown_workload_name, workload_names(history.header)))
-    subject = (
-        f"Tenfold under faults · workload {workloads} · "
-        f"{format_count(len(cluster.get('nodes', ())), 'node')} · {format_duration(history.end_ns / 1e9)} · "
-        f"seed {result.seed}"
-    )
+    parts = [f"Tenfold under faults · workload {workloads}", describe_settings(history.header)]
+    subject = " · ".join(filter(None, [*parts, format_duration(history.end_ns / 1e9), f"seed {check.result.seed}"]))
     if history.program:
-        return workload_file_heading(subject, check)
-    return verdict_heading(subject, check, witnesses, _main_figures(result, timeline, outages))
+        outages = [("Outages", _sentences(outage_lines(check.outages)))] if check.outages else []
+        return workload_file_heading(subject, check)._replace(account=outages)
+    heading = verdict_heading(subject, check, witnesses, _main_figures(check.result, timeline))
+    return heading._replace(account=give_account(check, describe_faults(node_faults)))
+
+
+def give_account(check: CheckResult, faults: str) -> list[tuple[str, list[str]]]:
+    """Return what broke, for how long and why, and what became of the data. `faults` describes those of the nodes."""
+    outages = outage_lines(check.outages) or [f"none of {LONG_OUTAGE_MS} ms or more"]
+    rows = [("Faults", [faults or "no node had a fault"]), ("Outages", outages), ("Data", [_describe_data(check)])]
+    return [(label, _sentences(lines)) for label, lines in rows]
+
+
+def _sentences(clauses: Iterable[str]) -> list[str]:
+    return [f"{clause[:1].upper()}{clause[1:]}." for clause in clauses]
+
+
+def _describe_data(check: CheckResult) -> str:
+    """Say that nothing was lost only if every write was read back, and no violation may be a loss of another kind."""
+    result = check.result
+    writes = format_count(result.acknowledged, "acknowledged write")
+    if result.acknowledged_lost:
+        return f"{result.acknowledged_lost:,} of {writes} {'was' if result.acknowledged_lost == 1 else 'were'} lost"
+    if result.acknowledged_unverified:
+        return f"{result.acknowledged_unverified:,} of {writes} could not be read back, so their fate is unknown"
+    if not result.acknowledged:
+        return "no write was acknowledged"
+    if check.violations:
+        return f"of {writes}, none is counted as lost, but see the violation"
+    return f"none of {writes} was lost" if result.verdict is Verdict.OK else f"no loss was found among {writes}"
 
 
 def workload_file_heading(subject: str, check: CheckResult) -> Heading:
@@ -199,8 +191,8 @@ def verdict_heading(
     return Heading(subject, "Violation", "bad", sentence, notes, [violation_count, *figures])
 
 
-def _main_figures(result: Result, timeline: ClusterTimeline, outages: Sequence[FaultOutage]) -> list[tuple[str, str]]:
-    """Return the labels and values that the heading shows for any verdict. `outages` has one entry for each fault."""
+def _main_figures(result: Result, timeline: ClusterTimeline) -> list[tuple[str, str]]:
+    """Return the labels and values that the heading shows for any verdict."""
     figures = [
         ("Operations", f"{result.operations:,}"),
         ("Acknowledged writes", f"{result.acknowledged:,}"),
@@ -212,7 +204,7 @@ def _main_figures(result: Result, timeline: ClusterTimeline, outages: Sequence[F
     figures += [("Unknown outcomes", f"{result.unknown:,}"), ("Faults", f"{result.faults:,}")]
     if timeline.leaderships:
         figures.append(("Elections", f"{timeline.elections:,}"))
-    if outages or result.max_unavailable_ms:
+    if result.max_unavailable_ms:
         figures.append(("Longest outage", format_duration(result.max_unavailable_ms / 1000)))
     return figures
 
@@ -263,51 +255,6 @@ def _one_of_each_kind(witnesses: Iterable[Witness]) -> list[Witness]:
 def _without_numbered_words(text: str) -> str:
     """Return `text` without the words that contain a digit, such as `n3`, `key-7` and `12`."""
     return " ".join(word for word in text.split() if not re.search(r"\d", word))
-
-
-def _outages_section(outages: Sequence[FaultOutage]) -> Html:
-    """Return a table of the outages by kind of fault, followed by a collapsed table of the individual faults."""
-    if not outages:
-        return section("Outages", "No fault was injected.")
-    by_kind: defaultdict[str, list[FaultOutage]] = defaultdict(list)
-    for outage in outages:
-        by_kind[outage.fault.kind].append(outage)
-    scale_s = max(1.0, *(outage.longest_s for outage in outages))  # the outage that fills a whole bar
-    kind_rows: list[list[Content]] = []
-    for kind, group in by_kind.items():
-        lengths_s = [outage.longest_s for outage in group]
-        meter = element("span.meter", element("span", style=f"width: {max(lengths_s) / scale_s:.0%}"))
-        median, longest = format_duration(percentile(lengths_s, 0.5)), format_duration(max(lengths_s))
-        meaning = element("span.muted", group[0].fault.meaning)
-        kind_rows.append([element("strong", kind), meaning, len(group), median, longest, meter])
-    longest_first = sorted(outages, key=lambda outage: -outage.longest_s)[:FAULT_ROWS_MAX]
-    shown = sorted(longest_first, key=lambda outage: outage.fault.start_ns)
-    columns = ["time", "fault", "note", "lasted", "outage", f"unavailable for {LONG_OUTAGE_MS} ms or more"]
-    number_columns = ("times", "median", "longest", "lasted", "outage")
-    return section(
-        "Outages",
-        "An outage is the longest time around a fault in which a shard had requests and answered none. Faults that "
-        "overlap share their outages.",
-        table(["fault", "meaning", "times", "median", "longest", ""], kind_rows, number_columns),
-        details(
-            "Every fault",
-            table(columns, map(_fault_row, shown), number_columns),
-            omission(len(shown), len(outages), "faults, those with the longest outages,"),
-        ),
-    )
-
-
-def _fault_row(outage: FaultOutage) -> list[Content]:
-    """Return the cells for one fault, ending with the shards or workloads that had a long outage."""
-    fault = outage.fault
-    return [
-        format_time(fault.start_ns / 1e9),
-        fault.label,
-        shorten(fault.note, FINDING_CHARACTERS_MAX),
-        format_duration((fault.end_ns - fault.start_ns) / 1e9),
-        format_duration(outage.longest_s),
-        ", ".join(outage.long_parts) or "none",
-    ]
 
 
 def _run_section(header: Header, check: CheckResult) -> Html:

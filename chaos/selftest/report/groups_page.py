@@ -8,8 +8,9 @@ from pathlib import Path
 from tenfold.chaos.base.report.markup import Content, element, format_count, format_duration, section, table
 from tenfold.chaos.base.report.page import HTML_REPORT, Page
 from tenfold.chaos.selftest.checkers.result import CheckResult, markdown_table
-from tenfold.chaos.selftest.report.experiment_page import summary_section, verdict_heading
+from tenfold.chaos.selftest.report.experiment_page import give_account, summary_section, verdict_heading
 from tenfold.chaos.selftest.report.guarantee_table import guarantees_section
+from tenfold.chaos.selftest.report.node_faults import count_faults
 from tenfold.chaos.selftest.report.summary import findings_section, verdict_section
 
 COLUMNS = ("group", "verdict", "operations", "faults", "longest outage")
@@ -23,7 +24,7 @@ def write_groups_reports(path: Path, check: CheckResult, groups: Mapping[str, Ch
     path.write_text("\n".join(lines) + "\n", encoding="utf-8")
 
     rows: list[list[Content]] = [[_link(path.parent, name), *row] for name, row in cells.items()]
-    subject = f"Tenfold under faults · {format_count(len(groups), 'group')} of workloads"
+    subject = f"Tenfold under faults · {format_count(len(groups), 'group')} of workloads · {check.settings}"
     figures = [(label.capitalize(), str(value)) for label, value in check.figures]
     introduction = "A group's own page has its charts, the proof of a violation, and the command that repeats it."
     sections = [
@@ -31,7 +32,9 @@ def write_groups_reports(path: Path, check: CheckResult, groups: Mapping[str, Ch
         section("Groups", introduction, table(COLUMNS, rows, COLUMNS[2:])),
         guarantees_section(check.guarantees),
     ]
-    Page(0.0, []).write(path.with_name(HTML_REPORT), verdict_heading(subject, check, [], figures), sections)
+    account = give_account(check, count_faults([fault for group in groups.values() for fault in group.faults]))
+    heading = verdict_heading(subject, check, [], figures)._replace(account=account)
+    Page(0.0, []).write(path.with_name(HTML_REPORT), heading, sections)
 
 
 def _cells(group: CheckResult) -> list[str]:

@@ -8,18 +8,22 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from types import MappingProxyType
 
 from tenfold.chaos.base.report.clock import shown_s
-from tenfold.chaos.base.report.markup import Html, format_count, section
+from tenfold.chaos.base.report.markup import Html, format_count, format_duration, section
 from tenfold.chaos.base.report.page import Lane, LaneChart, LegendEntry, Page, Span
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.nemesis.faults.disk import WIPED_NOTE, Wipe
 from tenfold.chaos.nemesis.faults.membership import DESTROYED_NOTE
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
+from tenfold.cluster.formats.counts import join_names
 
 LISTED_FAULTS_MAX = 12
 FAULTS_WITH_NOTES_MAX = 2
+DESCRIBED_FAULTS_MAX = 3
+SLOW_RESTART_S = 0.5
 DRAWN_FAULTS_MAX = 1000
 BAR_SHARE_MIN = 0.006
 """The bar of an instant fault gets this share of the axis, so that it is visible."""
@@ -33,11 +37,48 @@ def of_nodes(faults: Iterable[FaultPeriod]) -> list[FaultPeriod]:
     return [fault for fault in faults if fault.step.effects]
 
 
+def merge_by_entry(faults: Iterable[FaultPeriod]) -> list[FaultPeriod]:
+    """Return one period for each time that a timeline's entry was due, however many nodes it hit."""
+    merged: list[FaultPeriod] = []
+    for fault in faults:
+        last = merged[-1] if merged else None
+        is_same_entry = (
+            last is not None and fault.entry is not None and (last.entry, last.kind) == (fault.entry, fault.kind)
+        )
+        if last is not None and is_same_entry and fault.start_ns < (last.undoing_ns or last.end_ns):
+            merged[-1] = replace(last, target=f"{last.target}, {fault.target}", end_ns=max(last.end_ns, fault.end_ns))
+        else:
+            merged.append(fault)
+    return merged
+
+
 def count_faults(faults: Sequence[FaultPeriod]) -> str:
-    """Return a text such as `3 kills, 1 pause`."""
-    nouns = (NOUNS_BY_NOTE.get(fault.note) or fault.step.noun or fault.step.summary_noun for fault in faults)
-    counts = Counter(filter(None, nouns))
+    """Return a text such as `3 kills, 1 pause`. It counts as `--json` and the guarantees do."""
+    counts = Counter(filter(None, map(_counted_noun, merge_by_entry(faults))))
     return ", ".join(format_count(count, noun) for noun, count in counts.items())
+
+
+def _counted_noun(fault: FaultPeriod) -> str:
+    return NOUNS_BY_NOTE.get(fault.note) or fault.step.noun or fault.step.summary_noun
+
+
+def describe_faults(faults: Sequence[FaultPeriod]) -> str:
+    """Return a text such as `kill of n1 and n2 at 2.0 s for 8.0 s`, or only the counts if there are many faults."""
+    counted = [fault for fault in merge_by_entry(faults) if _counted_noun(fault)]
+    if len(counted) > DESCRIBED_FAULTS_MAX:
+        return count_faults(faults)
+    return "; ".join(map(_describe_fault, counted))
+
+
+def _describe_fault(fault: FaultPeriod) -> str:
+    undoing_ns = fault.undoing_ns or fault.end_ns
+    text = f"{_counted_noun(fault)} of {join_names(fault.target.split(', '))} at {_time(fault.start_ns)}"
+    if fault.step.undo_step:
+        text += f" for {format_duration((undoing_ns - fault.start_ns) / 1e9)}"
+    restart_s = (fault.end_ns - undoing_ns) / 1e9
+    if fault.step.effects & Effect.KILLS and restart_s >= SLOW_RESTART_S:
+        text += f", plus {format_duration(restart_s)} to start again"
+    return text
 
 
 def name_fault(fault: FaultPeriod) -> str:

@@ -1,4 +1,4 @@
-"""The settings and the outages of a run as text, for the terminal and both reports."""
+"""The outages of a run as text, for the terminal and both reports."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from tenfold.cluster.formats.counts import join_names
 from tenfold.cluster.grouping import group_by_key
 
 OUTAGES_MAX = 4
+OUTAGE_COLUMNS = ("time", "duration", "cause", "what happened")
 NOUNS = {
     OutageCause.NO_MAJORITY: "without a majority",
     OutageCause.ELECTION: "for an election",
@@ -40,3 +41,11 @@ def describe_outage(outage: Outage) -> str:
     """Return a clause such as `at 2.0 s, shard 3 had no leader for 473 ms, because n1 was down; n5 was elected`."""
     group = f" (group {outage.group})" if outage.group else ""
     return one_line(f"at {outage.start_s:.1f} s, {outage.description}{group}")
+
+
+def outage_rows(outages: Sequence[Outage]) -> list[list[str]]:
+    """Return the cells under `OUTAGE_COLUMNS`."""
+    return [
+        [f"{outage.start_s:.2f} s", format_duration(outage.duration_s), outage.cause.value, outage.description]
+        for outage in outages
+    ]

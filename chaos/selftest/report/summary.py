@@ -41,6 +41,7 @@ from tenfold.chaos.selftest.report.guarantee_table import (
 )
 from tenfold.chaos.selftest.report.lock_waits import lock_wait_lines, lock_waits_markdown
 from tenfold.chaos.selftest.report.node_faults import count_faults
+from tenfold.chaos.selftest.report.outage_lines import OUTAGE_COLUMNS, describe_outage, outage_lines, outage_rows
 from tenfold.chaos.selftest.report.services import (
     SERVICE_COLUMNS,
     WORKLOAD_FILE,
@@ -79,7 +80,7 @@ def format_summary(check: CheckResult, report_path: Path | None = None, *, verbo
     With `verbose`, every guarantee, counter and story comes before that screen. `report_path` is the Markdown report,
     beside which the HTML report lies. It is None if no reports were written.
     """
-    opening = [f"verdict: {check.result.verdict} ({_explain_verdict(check)})", ""]
+    opening = [f"verdict: {check.result.verdict} ({_explain_verdict(check)})", *_settings_lines(check), ""]
     files = [*(figure for figure in check.figures if figure[0] == REPLAY), ("history", check.result.history)]
     ending = [f"  {line}" for line in _figure_lines(files)]
     if report_path is not None:
@@ -91,6 +92,10 @@ def format_summary(check: CheckResult, report_path: Path | None = None, *, verbo
     return "\n".join([*(_details(check) if verbose else ()), *opening, *body, *ending])
 
 
+def _settings_lines(check: CheckResult) -> list[str]:
+    return [one_line(f"cluster: {check.settings}")] if check.settings else []
+
+
 def _details(check: CheckResult) -> list[str]:
     """Return what only `--verbose` and the reports show."""
     shown = {*_screen_figures(check), REPLAY}
@@ -98,7 +103,7 @@ def _details(check: CheckResult) -> list[str]:
     stories = _stories(check, whole_programs=True)
     findings = _finding_lines(check, SUMMARY_FINDINGS_MAX)
     tables = [*guarantee_lines_by_service(check.guarantees), "", *timeline_lines(check.timeline)]
-    return [*tables, *_paragraphs(*stories, findings, counters)]
+    return [*tables, *_paragraphs(*stories, findings, map(describe_outage, check.outages), counters)]
 
 
 def _workload_file_screen(check: CheckResult) -> list[str]:
@@ -107,7 +112,7 @@ def _workload_file_screen(check: CheckResult) -> list[str]:
     figures = _figure_lines(figure for figure in check.figures if figure[0] != REPLAY)
     rows = [row for row in check.guarantees if service_of(row.name) == WORKLOAD_FILE or is_open_or_violated(row)]
     timeline = _shorten(_timeline(check), SUMMARY_FINDINGS_MAX)
-    return _paragraphs(filter(None, findings), figures, guarantee_lines(rows), timeline)
+    return _paragraphs(filter(None, findings), figures, outage_lines(check.outages), guarantee_lines(rows), timeline)
 
 
 def _screen(check: CheckResult, lines_max: int) -> list[str]:
@@ -119,7 +124,7 @@ def _screen(check: CheckResult, lines_max: int) -> list[str]:
         *undecided_lines(check.guarantees, check.undecided),
         *_first_findings(f"{check.low_confidence_label}: ", check.shown_low_confidence_reasons, limit),
     ]
-    above, below = _paragraphs(totals), _paragraphs(map(one_line, remarks))
+    above, below = _paragraphs(totals, outage_lines(check.outages)), _paragraphs(map(one_line, remarks))
     below += _paragraphs(lock_wait_lines(check))
     below += _tables(check, lines_max - len(above) - len(below))
     explanations = explain_violations(check)
@@ -250,7 +255,7 @@ def _report_lines(path: Path, history: History, check: CheckResult, progress: Pr
     yield from lock_waits_markdown(check)
     yield from findings_section(check)
     yield from check.sections(path.parent, progress)
-    yield from _outage_lines(history)
+    yield from _outage_lines(history, check)
     yield from ["", "## Faults", ""]
     if meanings := {fault.kind: fault.meaning for fault in find_reported_faults(history) if fault.meaning}:
         yield from [*markdown_table(["fault", "meaning"], meanings.items()), ""]
@@ -260,6 +265,8 @@ def _report_lines(path: Path, history: History, check: CheckResult, progress: Pr
 def verdict_section(check: CheckResult) -> Iterator[str]:
     """Yield the start of a Markdown report: the verdict, the guarantees and the figures."""
     yield from [f"# Verdict: {check.result.verdict}", "", f"{_explain_verdict(check).capitalize()}.", ""]
+    if check.settings:
+        yield from [markdown_text(f"The cluster: {check.settings}."), ""]
     yield from [*markdown_table(COLUMNS, guarantee_rows(check.guarantees)), ""]
     if check.explanation:
         yield from [check.explanation, ""]
@@ -275,17 +282,20 @@ def findings_section(check: CheckResult) -> Iterator[str]:
     yield from findings or ["None."]
 
 
-def _outage_lines(history: History) -> Iterator[str]:
-    """Yield a section with the outage around each fault, if there was a fault."""
+def _outage_lines(history: History, check: CheckResult) -> Iterator[str]:
+    """Yield a section with the outages, and the longest wait around each fault."""
     rows = []
     for outage in find_outages(history):
         start = f"{shown_s(outage.fault.start_ns):.2f}"
         rows.append(
             [start, outage.fault.label, format_duration(outage.longest_s), ", ".join(outage.long_parts) or "none"]
         )
+    if rows or check.outages:
+        yield from ["", "## Outages", "", "An outage is a time in which a shard had requests and answered none."]
+    if check.outages:
+        yield from ["", *markdown_table(OUTAGE_COLUMNS, outage_rows(check.outages))]
     if rows:
-        yield from ["", "## Outages", ""]
-        yield from ["An outage is the longest time around a fault in which a shard had requests and answered none.", ""]
+        yield from ["", "The longest wait around each fault:", ""]
         yield from markdown_table(["time (s)", "fault", "outage", f"unavailable for {LONG_OUTAGE_MS} ms or more"], rows)
 
 

@@ -32,7 +32,7 @@ class LineChart extends TimeChart {
 
 function drawLines(container, chart) {
   const scale = chart.isLatency ? { formatValue: formatDuration, logarithmic: true } : {};
-  const options = { label: chart.label, height: 190, empty: "No request was answered", ...scale };
+  const options = { label: chart.label, height: chart.height, empty: "No request was answered", ...scale };
   const data = { ...wholeRun, series: chart.series, bands: chart.bands ?? report.bands, extent: chart.extent };
   new LineChart(container, options).update(onReportClock(data));
 }
