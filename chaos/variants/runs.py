@@ -25,7 +25,7 @@ from tenfold.chaos.selftest.experiment.artifacts import read_checkable_history
 from tenfold.chaos.selftest.groups import GROUPS
 from tenfold.chaos.selftest.history import History, HistoryError
 from tenfold.chaos.selftest.report.experiment_page import repeat_command
-from tenfold.chaos.selftest.report.operation_series import throughput_and_latency
+from tenfold.chaos.selftest.report.operation_series import client_series
 from tenfold.chaos.selftest.verdict import check_history
 from tenfold.chaos.selftest.workloads.registry import shown_workload_name
 from tenfold.chaos.variants.figures import measure
@@ -131,7 +131,7 @@ def _draw(history: History, check: CheckResult) -> Charts:
         points = [(round(time_s - zero_s, 3), value) for time_s, value in series.points if zero_s <= time_s <= end_s]
         return msgspec.structs.replace(series, points=points)
 
-    throughput, latency = throughput_and_latency(requests, history.end_ns)
+    throughput, latency, _ = client_series(history)
     faults = [Span(fault.start_ns / 1e9 - zero_s, fault.end_ns / 1e9 - zero_s, fault.label) for fault in check.faults]
     return Charts(list(map(shift, throughput)), list(map(shift, latency)), faults, end_s - zero_s)
 

@@ -153,7 +153,7 @@ class _Circumstances:
             clauses = [f"only {explained} of that is explained, when {_describe_states(obstacles)}"]
         elif faults := [fault for stall in stalls for fault in self._reach.faults_touching(stall.shard, *interval)]:
             labels = list(dict.fromkeys(fault.label for fault in faults))
-            clauses.append(f"it coincided with {_name_some(labels)}")
+            clauses.append(f"it was during or just after {_name_some(labels)}")
         else:
             clauses = ["no fault explains it"]
         if was_starved(self._history, *interval) or not self._health.were_all_mostly_running(interval):
@@ -173,6 +173,9 @@ def _create_outage(group: Sequence[_Finding], circumstances: _Circumstances) -> 
         description = f"{_name_requests(stalls, shards)} got no answer for {length}; {circumstances.describe(stalls)}"
     else:
         description = _describe(cause, _name_shards(shards), length, obstacles)
+        recovery_ns = longest.interval.end_ns - _span(group[0].obstacles).end_ns
+        if recovery_ns >= SECOND_NS:
+            description += f"; the last {format_duration(recovery_ns / SECOND_NS)} of that were the recovery"
     return Outage(
         start_s=round(shown_s(longest.interval.start_ns), 3),
         duration_s=round(longest.length_ns / SECOND_NS, 4),

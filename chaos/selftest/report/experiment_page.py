@@ -31,7 +31,7 @@ from tenfold.chaos.base.report.markup import (
 )
 from tenfold.chaos.base.report.page import Heading, Page, Span
 from tenfold.chaos.base.verdicts import Verdict
-from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_reported_faults
+from tenfold.chaos.selftest.checkers.fault_periods import find_reported_faults
 from tenfold.chaos.selftest.checkers.outages import LONG_OUTAGE_MS
 from tenfold.chaos.selftest.checkers.result import CheckResult, Result, Witness
 from tenfold.chaos.selftest.checkers.settings import describe_settings
@@ -47,7 +47,7 @@ from tenfold.chaos.selftest.report.outage_sections import clients_section, outag
 from tenfold.chaos.selftest.report.recoveries import recoveries_section
 from tenfold.chaos.selftest.report.services import SERVICE_COLUMNS, describe_lock_expiry, service_of, service_rows
 from tenfold.chaos.selftest.report.timeline_table import timeline_section
-from tenfold.chaos.selftest.report.violations import explain_violations
+from tenfold.chaos.selftest.report.violations import Explanation, explain_violations
 from tenfold.chaos.selftest.report.witnesses import draw_witness
 from tenfold.chaos.selftest.verdict import workload_names
 from tenfold.chaos.selftest.workloads.registry import shown_workload_name
@@ -77,10 +77,11 @@ def write_experiment_report(path: Path, history: History, check: CheckResult, ti
     witnesses = _one_of_each_kind(check.witnesses())
     recoveries = recoveries_section(page, history)
     may_blame_recovery = bool(check.violations) and not history.program  # A workload file's story comes first.
+    explanations = [] if history.program else explain_violations(check)
     clients = clients_section(page, history)
     sections = [
         None if history.program else clients,
-        None if history.program else summary_section(check),
+        None if history.program else summary_section(check, explanations),
         lock_waits_section(check),
         outages_section(history, check.outages),
         faults_section(page, history.header.cluster.get("nodes", ()), node_faults),
@@ -95,10 +96,13 @@ def write_experiment_report(path: Path, history: History, check: CheckResult, ti
         None if may_blame_recovery else recoveries,
         _run_section(history.header, check),
     ]
-    page.write(path, _heading(history, check, witnesses, timeline, node_faults), sections)
+    heading = _heading(history, check, witnesses, timeline)
+    if not history.program:
+        heading = heading._replace(account=give_account(check, describe_faults(node_faults), explanations))
+    page.write(path, heading, sections)
 
 
-def summary_section(check: CheckResult) -> Html:
+def summary_section(check: CheckResult, explanations: Sequence[Explanation]) -> Html:
     """Return what the terminal's last screen says: a row for each service, lock expiry, and the violations."""
     rows: list[list[Content]] = [
         [element("strong", row.service), badge(row.result, TONES.get(row.result, "muted")), row.guarantees, row.writes]
@@ -107,7 +111,7 @@ def summary_section(check: CheckResult) -> Html:
     expiry = describe_lock_expiry(check)
     violations = [
         element("li", explanation.sentence, element("p.muted", explanation.faults))
-        for explanation in explain_violations(check)[:EXPLANATIONS_MAX]
+        for explanation in explanations[:EXPLANATIONS_MAX]
     ]
     return section(
         "Summary",
@@ -123,24 +127,31 @@ def _heading(
     check: CheckResult,
     witnesses: Sequence[Witness],
     timeline: ClusterTimeline,
-    node_faults: Sequence[FaultPeriod],
 ) -> Heading:
-    """Return the top of the report: the verdict, the settings, what happened, and the main figures."""
+    """Return the top of the report: the verdict, the settings, and the main figures."""
     workloads = ", ".join(map(shown_workload_name, workload_names(history.header)))
     parts = [f"Tenfold under faults · workload {workloads}", describe_settings(history.header)]
     subject = " · ".join(filter(None, [*parts, format_duration(history.end_ns / 1e9), f"seed {check.result.seed}"]))
     if history.program:
         outages = [("Outages", _sentences(outage_lines(check.outages)))] if check.outages else []
         return workload_file_heading(subject, check)._replace(account=outages)
-    heading = verdict_heading(subject, check, witnesses, _main_figures(check.result, timeline))
-    return heading._replace(account=give_account(check, describe_faults(node_faults)))
+    return verdict_heading(subject, check, witnesses, _main_figures(check.result, timeline))
 
 
-def give_account(check: CheckResult, faults: str) -> list[tuple[str, list[str]]]:
+def give_account(check: CheckResult, faults: str, explanations: Sequence[Explanation]) -> list[tuple[str, list[str]]]:
     """Return what broke, for how long and why, and what became of the data. `faults` describes those of the nodes."""
     outages = outage_lines(check.outages) or [f"none of {LONG_OUTAGE_MS} ms or more"]
-    rows = [("Faults", [faults or "no node had a fault"]), ("Outages", outages), ("Data", [_describe_data(check)])]
-    return [(label, _sentences(lines)) for label, lines in rows]
+    account = [
+        ("Faults", _sentences([faults or "no node had a fault"])),
+        ("Outages", _sentences(outages)),
+        ("Data", _sentences([_describe_data(check)])),
+    ]
+    if explanations and not check.explanation:  # That is a note of the heading, and says more.
+        first = explanations[0]
+        account.append(
+            ("Violation", [shorten(text, SENTENCE_CHARACTERS_MAX) for text in (first.sentence, first.faults)])
+        )
+    return account
 
 
 def _sentences(clauses: Iterable[str]) -> list[str]:

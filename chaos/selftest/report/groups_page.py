@@ -12,6 +12,7 @@ from tenfold.chaos.selftest.report.experiment_page import give_account, summary_
 from tenfold.chaos.selftest.report.guarantee_table import guarantees_section
 from tenfold.chaos.selftest.report.node_faults import count_faults
 from tenfold.chaos.selftest.report.summary import findings_section, verdict_section
+from tenfold.chaos.selftest.report.violations import explain_violations
 
 COLUMNS = ("group", "verdict", "operations", "faults", "longest outage")
 
@@ -27,12 +28,15 @@ def write_groups_reports(path: Path, check: CheckResult, groups: Mapping[str, Ch
     subject = f"Tenfold under faults · {format_count(len(groups), 'group')} of workloads · {check.settings}"
     figures = [(label.capitalize(), str(value)) for label, value in check.figures]
     introduction = "A group's own page has its charts, the proof of a violation, and the command that repeats it."
+    explanations = explain_violations(check)
     sections = [
-        summary_section(check),
+        summary_section(check, explanations),
         section("Groups", introduction, table(COLUMNS, rows, COLUMNS[2:])),
         guarantees_section(check.guarantees),
     ]
-    account = give_account(check, count_faults([fault for group in groups.values() for fault in group.faults]))
+    account = give_account(
+        check, count_faults([fault for group in groups.values() for fault in group.faults]), explanations
+    )
     heading = verdict_heading(subject, check, [], figures)._replace(account=account)
     Page(0.0, []).write(path.with_name(HTML_REPORT), heading, sections)
 

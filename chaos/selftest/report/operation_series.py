@@ -2,31 +2,35 @@
 
 A series is one line of a chart. Each of its points covers a *bucket* of the run, and there are few enough for any run.
 
-Clients that are stuck send no further requests, so the latencies of the others alone would improve in an outage. This
-is coordinated omission. A request that is slower than `STUCK_NS` therefore counts in every bucket that it waits in,
-once for each usual request that would have fitted into its wait there, as in HdrHistogram. A wait for a lock or a
-message is intended, and has no latency.
+Clients that are stuck send no further requests, so the latency of all requests would improve in an outage. This is
+coordinated omission. A request therefore counts in the bucket in which it began and in each that it waits through, and
+the chart shows the slowest shard. A wait for a lock or a message is intended, and has no latency.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import accumulate
 from math import ceil
 from typing import NamedTuple
 
 from tenfold.chaos.base.report.page import DASHED, DOTTED, FIRST_TONE, THIRD_TONE, Series
 from tenfold.chaos.base.statistics import percentile
 from tenfold.chaos.selftest.checkers.leaders import Interval
-from tenfold.chaos.selftest.checkers.outages import waits_on_purpose, was_answered
+from tenfold.chaos.selftest.checkers.outages import (
+    LONG_OUTAGE_MS,
+    Stall,
+    completed_requests,
+    find_stalls,
+    waits_on_purpose,
+    was_answered,
+)
 from tenfold.chaos.selftest.checkers.result import counts_as_failed
-from tenfold.chaos.selftest.history import Operation
+from tenfold.chaos.selftest.history import History, Operation
 
 POINTS_MAX = 400
 STEP_NS = 200_000_000
 """A bucket lasts a multiple of this time."""
-STUCK_NS = STEP_NS
-USUAL_NS_MIN = 100_000
 
 
 class ClientSeries(NamedTuple):
@@ -63,16 +67,12 @@ class _Buckets:
         return self.points(round(amount * unit_ns / length_ns, 1) if length_ns else 0.0 for amount, length_ns in pairs)
 
 
-def client_series(requests: Sequence[Operation], end_ns: int, stalls: Iterable[Interval] = ()) -> ClientSeries:
-    """Return the series of the requests that ended, in a run that lasted until `end_ns`.
-
-    `stalls` are the times in which a shard answered none. Each counts as one waiting request, because an error that
-    comes at once is no good latency.
-    """
-    buckets = _Buckets(end_ns)
-    return ClientSeries(
-        _throughput(requests, buckets), _latency(requests, stalls, buckets), _waiting(requests, buckets)
-    )
+def client_series(history: History) -> ClientSeries:
+    """Return the series of the requests that ended. A killed worker's last request has no known length."""
+    buckets = _Buckets(history.end_ns)
+    requests = completed_requests(history)
+    latency = _latency(requests, find_stalls(history), buckets)
+    return ClientSeries(_throughput(requests, buckets), latency, _waiting(requests, buckets))
 
 
 def _throughput(requests: Sequence[Operation], buckets: _Buckets) -> list[Series]:
@@ -92,46 +92,48 @@ def _throughput(requests: Sequence[Operation], buckets: _Buckets) -> list[Series
     return [Series("answered", buckets.per_time(answered, 1e9), FIRST_TONE), *filter(_has_values, errors)]
 
 
-def _latency(requests: Sequence[Operation], stalls: Iterable[Interval], buckets: _Buckets) -> list[Series]:
-    samples: list[list[tuple[int, float]]] = [[] for _ in buckets.intervals]  # the latency and the weight of each
-    stuck = [stall for stall in stalls if stall.end_ns - stall.start_ns > STUCK_NS]
-    for request in requests:
-        latency_ns = request.done_ns - request.invoked_ns
-        if waits_on_purpose(request):
-            continue
-        if latency_ns > STUCK_NS:
-            stuck.append(Interval(request.invoked_ns, request.done_ns))
-        elif was_answered(request):
-            samples[buckets.position(request.invoked_ns)].append((latency_ns, 1))
-    usual_ns = percentile((latency_ns for bucket in samples for latency_ns, _ in bucket), 0.5) or STUCK_NS
-    for start_ns, end_ns in stuck:
-        for position, waited_ns in buckets.overlaps(start_ns, end_ns):
-            if waited_ns:
-                samples[position].append((end_ns - start_ns, waited_ns / max(usual_ns, USUAL_NS_MIN)))
-    for bucket in samples:
-        bucket.sort()
-    return [
-        Series("median", buckets.points(_quantile_s(bucket, 0.5) for bucket in samples), FIRST_TONE),
-        Series("99th percentile", buckets.points(_quantile_s(bucket, 0.99) for bucket in samples), THIRD_TONE, DASHED),
+def _latency(requests: Sequence[Operation], stalls: Iterable[Stall], buckets: _Buckets) -> list[Series]:
+    """An error that comes at once is no good latency. It is left out, and the stall counts as one request instead."""
+    waits = [(stall.shard, *stall.interval) for stall in stalls if _is_stuck(stall.length_ns)]
+    waits += [
+        (request.shard, request.invoked_ns, request.done_ns)
+        for request in requests
+        if not waits_on_purpose(request) and (was_answered(request) or _is_stuck(request.done_ns - request.invoked_ns))
     ]
+    by_shard: list[defaultdict[int | None, list[int]]] = [defaultdict(list) for _ in buckets.intervals]
+    for shard, start_ns, end_ns in waits:
+        for position in range(buckets.position(start_ns), buckets.position(end_ns) + 1):
+            by_shard[position][shard].append(end_ns - start_ns)
 
+    def slowest_s(share: float) -> Iterator[float | None]:
+        for bucket in by_shard:
+            latency_ns = max((percentile(latencies_ns, share) for latencies_ns in bucket.values()), default=0)
+            yield round(latency_ns / 1e9, 6) or None  # A logarithmic axis cannot show 0.
 
-def _quantile_s(samples: Sequence[tuple[int, float]], share: float) -> float | None:
-    """Return the weighted quantile of sorted samples. None stands for no sample, and for 0, which has no logarithm."""
-    totals = list(accumulate(weight for _, weight in samples))
-    reached = (ns for (ns, _), total in zip(samples, totals, strict=True) if total >= share * totals[-1])
-    return round(next(reached, 0) / 1e9, 6) or None
+    return [
+        Series("median", buckets.points(slowest_s(0.5)), FIRST_TONE),
+        Series("99th percentile", buckets.points(slowest_s(0.99)), THIRD_TONE, DASHED),
+    ]
 
 
 def _waiting(requests: Sequence[Operation], buckets: _Buckets) -> list[Series]:
     """Return the mean number of requests in progress."""
-    for_answer_ns, intended_ns = ([0] * len(buckets.intervals) for _ in range(2))
+    all_ns, stuck_ns, intended_ns = ([0] * len(buckets.intervals) for _ in range(3))
     for request in requests:
-        totals_ns = intended_ns if waits_on_purpose(request) else for_answer_ns
+        is_intended = waits_on_purpose(request)
+        is_stuck = not is_intended and _is_stuck(request.done_ns - request.invoked_ns)
         for position, waited_ns in buckets.overlaps(request.invoked_ns, request.done_ns):
-            totals_ns[position] += waited_ns
-    intended = Series("for a lock or a message, as intended", buckets.per_time(intended_ns, 1), "muted", DOTTED)
-    return [Series("for an answer", buckets.per_time(for_answer_ns, 1), FIRST_TONE), *filter(_has_values, [intended])]
+            (intended_ns if is_intended else all_ns)[position] += waited_ns
+            stuck_ns[position] += waited_ns if is_stuck else 0
+    others = [
+        Series(f"of those, for {LONG_OUTAGE_MS} ms or more", buckets.per_time(stuck_ns, 1), "bad", DASHED),
+        Series("for a lock or a message, as intended", buckets.per_time(intended_ns, 1), "muted", DOTTED),
+    ]
+    return [Series("for an answer", buckets.per_time(all_ns, 1), FIRST_TONE), *filter(_has_values, others)]
+
+
+def _is_stuck(wait_ns: int) -> bool:
+    return wait_ns >= LONG_OUTAGE_MS * 1e6
 
 
 def _has_values(series: Series) -> bool:

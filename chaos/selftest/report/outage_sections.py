@@ -25,7 +25,6 @@ from tenfold.chaos.selftest.checkers.outages import (
     FaultOutage,
     completed_requests,
     find_outages,
-    find_stalls,
 )
 from tenfold.chaos.selftest.checkers.result import counts_as_failed
 from tenfold.chaos.selftest.history import Header, History, Operation
@@ -42,11 +41,10 @@ NOTE_CHARACTERS_MAX = 400
 
 
 def clients_section(page: Page, history: History) -> Html:
-    requests = completed_requests(history)
-    series = client_series(requests, history.end_ns, (stall.interval for stall in find_stalls(history)))
+    series = client_series(history)
     charts = [
         LineChart("Requests per second", series.throughput, height=CHART_HEIGHT),
-        LineChart("Latency, from the start of each request", series.latency, is_latency=True, height=CHART_HEIGHT),
+        LineChart("Latency in the slowest shard", series.latency, is_latency=True, height=CHART_HEIGHT),
         LineChart("Requests that are waiting", series.waiting, height=CHART_HEIGHT),
     ]
     return section(
@@ -55,10 +53,10 @@ def clients_section(page: Page, history: History) -> Html:
         (element("div", element("h3", chart.label), page.chart(chart)) for chart in charts),
         element(
             "p.muted",
-            "A shaded band is a fault. A request that is stuck counts in the latency for as long as it waits, in place "
-            "of the requests that its client could not send. Waiting for a lock or a message is no latency.",
+            "A shaded band is a fault. A request counts in the latency from its start, and for as long as it waits. "
+            "Waiting for a lock or a message is no latency.",
         ),
-        _explain_failures(requests, history.header),
+        _explain_failures(completed_requests(history), history.header),
     )
 
 

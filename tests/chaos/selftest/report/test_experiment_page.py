@@ -12,7 +12,7 @@ from tenfold.chaos.selftest.checkers.register import check_registers
 from tenfold.chaos.selftest.checkers.result import Witness
 from tenfold.chaos.selftest.history import History, Operation, make_header
 from tenfold.chaos.selftest.report.experiment_page import write_experiment_report
-from tenfold.chaos.selftest.report.operation_series import POINTS_MAX, throughput_and_latency
+from tenfold.chaos.selftest.report.operation_series import POINTS_MAX, client_series
 from tenfold.chaos.selftest.report.summary import write_report
 from tenfold.cluster.telemetry.events import LEADER_ELECTED, create_event
 from tests.chaos.base.report.reports import (
@@ -49,7 +49,7 @@ def test_the_verdict_comes_first(tmp_path, story, verdict):
 
 
 def test_a_violation_is_drawn_as_the_operations_that_prove_it(tmp_path):
-    chart = write_experiment(tmp_path, register_history(STALE_READ)).data["charts"][1]
+    chart = write_experiment(tmp_path, register_history(STALE_READ)).data["charts"][4]
     spans = [span for lane in chart["lanes"] for span in lane["spans"]]
     assert [(span["label"], span.get("emphasis", False)) for span in spans] == [
         ("1. put a → version 1", False),
@@ -144,18 +144,50 @@ def test_a_fault_is_not_blamed_for_the_outage_of_the_next_one():
     assert [outage.longest_s for outage in outages] == [0.5, 3.25]
 
 
+def series_of(requests, duration_s, faults=()):
+    return client_series(History(make_header(1, {}, {}), requests, list(faults), round(duration_s * SECOND)))
+
+
+def values(series, start_s, end_s):
+    return [value for time_s, value in series.points if start_s < time_s < end_s]
+
+
+def steady(start_s, end_s, latency_s, shard=1, outcome="ok"):
+    starts_s = (start_s + number / 50 for number in range(round(50 * (end_s - start_s))))
+    return [request(time_s, time_s + latency_s, outcome, shard) for time_s in starts_s]
+
+
 def test_series_count_requests_by_outcome_and_have_few_points():
-    requests = [request(0, 0.05), request(0, 0.1), request(0, 0.15, "fail")]
-    throughput, latency = throughput_and_latency(requests, SECOND)
+    requests = [request(0, 0.05), request(0, 0.1), request(0, 0.75, "fail")]
+    throughput, latency, _ = series_of(requests, 1)
     assert [(series.label, series.points[0][1]) for series in throughput] == [("answered", 10), ("failed", 5)]
-    assert [series.points[:2] for series in latency] == [[(0.1, 0.1), (0.3, None)], [(0.1, 0.15), (0.3, None)]]
-    assert len(throughput_and_latency(requests, 36_000 * SECOND)[0][0].points) <= POINTS_MAX + 1
+    assert [series.points[0][1] for series in latency] == [0.1, 0.75]
+    assert len(series_of(requests, 36_000).throughput[0].points) <= POINTS_MAX + 1
+
+
+@pytest.mark.parametrize(
+    "stalled", [[request(2, 6, shard=2)], steady(2, 6, 0.0001, shard=2, outcome="fail")], ids=["waits", "fails at once"]
+)
+def test_the_latency_does_not_improve_while_one_shard_is_stuck(stalled):
+    healthy = [*steady(0, 2, 0.01), *steady(0, 2, 0.01, shard=2), *steady(2, 6, 0.001), *steady(6, 8, 0.01, shard=2)]
+    median, _ = series_of([*healthy, *stalled], 8, [*step("kill", "n1", 2), *step("restart", "n1", 6)]).latency
+    assert set(values(median, 0, 2)) == set(values(median, 6.2, 8)) == {0.01}
+    assert all(value >= 4 for value in values(median, 2, 6))
+
+
+def test_waiting_requests_are_drawn_and_an_intended_wait_is_no_latency():
+    acquire = request(0, 3)
+    acquire.lock_request.wait_ms = 5000
+    _, latency, waiting = series_of([acquire, request(1, 2, shard=2), request(1, 2, shard=2), *steady(0, 1, 0.002)], 4)
+    assert [set(values(series, 1, 2)) for series in waiting] == [{2}, {2}, {1}]
+    assert [set(values(series, 0, 1)) for series in waiting] == [{0.1}, {0}, {1}]
+    assert set(values(latency[1], 0, 1)) == {0.002} and set(values(latency[1], 2.2, 4)) == {None}
 
 
 @pytest.mark.parametrize("duration_s", [0.1, 1, 1.01, 1.1])
 def test_a_steady_rate_stays_level_until_the_end_of_the_run(duration_s):
     requests = [request(0, (number + 0.5) / 100) for number in range(round(100 * duration_s))]
-    (answered,), _ = throughput_and_latency(requests, round(duration_s * SECOND))
+    (answered,) = series_of(requests, duration_s).throughput
     assert {rate for _, rate in answered.points} == {100}
 
 

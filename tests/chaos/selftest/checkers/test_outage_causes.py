@@ -1,0 +1,178 @@
+"""An outage gets a cause only from the recorded faults, voters and leaders. The histories here count in seconds."""
+
+import json
+
+import pytest
+
+from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
+from tenfold.chaos.cli import app
+from tenfold.chaos.selftest.checkers.outage_causes import explain_outages
+from tenfold.chaos.selftest.checkers.shard_health import assess_shard
+from tenfold.chaos.selftest.history import CLUSTER, NEMESIS, Event, History, LockFacts, Operation, Recorder, make_header
+from tenfold.chaos.selftest.report.experiment_page import write_experiment_report
+from tenfold.chaos.selftest.report.outage_lines import outage_lines
+from tenfold.chaos.selftest.report.summary import format_summary
+from tenfold.chaos.selftest.verdict import check_history
+from tenfold.client.cli.output import run_app
+from tests.chaos.base.report.reports import ReportReader
+
+NODES = ["n1", "n2", "n3", "n4", "n5"]
+THREE = {"1": ["n1", "n2", "n3"], "2": ["n1", "n4", "n5"]}
+FIVE = {"1": NODES, "2": NODES}
+UNDO = {"kill": "restart", "pause": "resume", "disk-full": "make-room", "slow-disk": "speed-up"}
+
+
+def ns(seconds):
+    return round(seconds * 1e9)
+
+
+def wait(start_s, end_s, shard=1, outcome="ok", **fields):
+    return Operation(1, "get", "k", outcome, 0, 1, ns(start_s), ns(end_s), version=0, shard=shard, **fields)
+
+
+def fault(name, nodes, start_s, end_s, **fields):
+    steps = [(start_s, name), (end_s, UNDO.get(name, "join"))]
+    return [
+        Event(0, ns(time_s), NEMESIS, phase, step, node=node, **fields)
+        for time_s, step in steps
+        for phase in ("invoke", "ok")
+        for node in nodes.split()
+    ]
+
+
+def cut(side, start_s, end_s):
+    links = [(node, peer) for node in side.split() for peer in NODES if peer not in side]
+    return fault("cut", side, start_s, end_s, links=links)
+
+
+def led(node, since_s, term, shard=1):
+    return Event(0, ns(19), CLUSTER, "ok", "led", node=node, shard=shard, term=term, occurred_ns=ns(since_s))
+
+
+def history(requests, faults=(), events=(), replicas=THREE, **options):
+    """Return 20 s in which n1 leads both shards at first."""
+    cluster = {"nodes": NODES, "shards": 2, "replicas": replicas, "election_timeout_s": 1.0}
+    events = sorted([led("n1", 0, 1), led("n1", 0, 1, shard=2), *events], key=lambda event: event.time)
+    faults = sorted(faults, key=lambda event: event.time)
+    return History(make_header(1, options, cluster), requests, faults, ns(20), cluster_events=events)
+
+
+def causes(*arguments, **keywords):
+    return [(one.cause, one.shards, one.nodes) for one in explain_outages(history(*arguments, **keywords))]
+
+
+def two_kills(**options):
+    events = [led("n3", 10.3, 2), led("n4", 2.6, 2, shard=2)]
+    return history([wait(2, 10.4), wait(2.1, 2.7, shard=2)], fault("kill", "n1 n2", 2, 10, entry=0), events, **options)
+
+
+def test_two_kills_cost_one_shard_its_majority_and_the_other_an_election():
+    assert outage_lines(explain_outages(two_kills())) == [
+        "at 2.0 s, shard 1 had no majority for 8.4 s, because n1 and n2 were down",
+        "at 2.1 s, shard 2 had no leader for 600 ms, because n1 was down; n4 was elected",
+    ]
+
+
+def test_with_five_replicas_the_same_kills_cause_only_an_election():
+    requests, events = [wait(2, 2.3), wait(2, 2.4, shard=2)], [led("n3", 2.2, 2), led("n4", 2.3, 2, shard=2)]
+    assert causes(requests, fault("kill", "n1 n2", 2, 10), events, FIVE) == [("election", [1, 2], ["n1"])]
+
+
+@pytest.mark.parametrize(
+    ("faults", "events", "cause", "nodes"),
+    [
+        (cut("n1", 2, 9), [led("n2", 4, 2)], "election", ["n1"]),
+        (fault("pause", "n1", 2, 4), [], "election", ["n1"]),
+        ([], [led("n2", 4, 2)], "election", ["n1"]),
+        ([*fault("kill", "n2", 1, 4), *cut("n3", 2, 4)], [], "no-majority", ["n2", "n3"]),
+        (fault("disk-full", "n2 n3", 2, 4), [], "no-majority", ["n2", "n3"]),
+        (fault("client-partition", "n1", 2, 9), [], "clients-cut-off", ["n1"]),
+        (fault("client-partition", "n2", 2, 9), [], "unexplained", []),
+        (fault("kill", "n2", 2, 9), [], "unexplained", []),
+        (fault("kill", "n4 n5", 2, 9), [], "unexplained", []),
+        (cut("n1 n2", 2, 9), [], "unexplained", []),
+        (fault("slow-disk", "n1", 2, 9), [], "unexplained", []),
+        (fault("kill", "n1 n2", 0.5, 1.9), [led("n3", 1.95, 2)], "unexplained", []),
+    ],
+    ids=[
+        "the leader is cut off",
+        "the leader returns before an election",
+        "an election without a fault",
+        "one is down and one is cut off",
+        "two disks are full",
+        "clients cannot reach the leader",
+        "clients cannot reach a follower",
+        "a follower is down",
+        "other nodes are down",
+        "the leader keeps a majority on the smaller side",
+        "a delay is no cause",
+        "the majority had returned",
+    ],
+)
+def test_the_cause_of_a_wait(faults, events, cause, nodes):
+    assert causes([wait(2, 4.1)], faults, events) == [(cause, [1], nodes)]
+
+
+def test_a_short_election_does_not_explain_a_long_stall():
+    (outage,) = explain_outages(history([wait(2, 12)], fault("kill", "n1", 2, 15), [led("n2", 2.5, 2)]))
+    assert outage.cause == "unexplained" and "only 500 ms of that is explained, when n1 was down" in outage.description
+
+
+def test_the_voters_are_those_of_the_time():
+    moved = Event(0, ns(1), CLUSTER, "ok", "voters", shard=1, voters=[["n1", "n4", "n5"]])
+    assert causes([wait(2, 9)], fault("kill", "n2 n3", 2, 9), [moved]) == [("unexplained", [1], [])]
+    assert causes([wait(2, 9)], fault("kill", "n4 n5", 2, 9), [moved]) == [("no-majority", [1], ["n4", "n5"])]
+
+
+def test_the_canary_shows_a_lost_majority_that_no_workload_met(tmp_path):
+    canary = Event(0, ns(9), CLUSTER, "ok", "canary", shard=2, occurred_ns=ns(2.5), voters=[THREE["2"]])
+    check = check_history(history([wait(0, 0.1)], fault("kill", "n4 n5", 2, 9), [canary]), tmp_path)
+    assert [(outage.cause, outage.shards) for outage in check.outages] == [("no-majority", [2])]
+    assert check.result.max_unavailable_ms == 6500
+
+
+def test_waiting_for_a_lock_and_being_refused_are_no_outage(tmp_path):
+    acquire = wait(1, 9, lock_request=LockFacts(wait_ms=10_000))
+    requests = [acquire, wait(3, 3.01, outcome="fail", error="LOCK_HELD")]
+    check = check_history(history(requests, fault("kill", "n2", 2, 8)), tmp_path)
+    assert (check.outages, check.result.max_unavailable_ms) == ([], 10)
+
+
+def test_unexplained_outages_do_not_hide_those_of_faults():
+    requests = [wait(2, 2.3), *(wait(start_s, start_s + 1) for start_s in (10, 12, 14, 16)), wait(17.5, 19.5)]
+    outages = explain_outages(history(requests, fault("kill", "n1", 2, 3), [led("n2", 2.2, 2)]))
+    assert outage_lines(outages, 3) == [
+        "at 2.0 s, shard 1 had no leader for 300 ms, because n1 was down; n2 was elected",
+        "at 17.5 s, requests to shard 1 got no answer for 2.0 s; no fault explains it",
+        "4 more outages of up to 1.0 s: 4 unexplained",
+    ]
+
+
+def test_the_terminal_and_the_page_begin_with_the_settings_and_the_cause(tmp_path):
+    run = two_kills(zones=["a", "b"], topology={"round_trips": [{"zone": "a", "other": "b", "ms": 30}]})
+    check = check_history(run, tmp_path)
+    write_experiment_report(tmp_path / "report.html", run, check, ClusterTimeline())
+    top = ReportReader(tmp_path / "report.html").text.partition("What the clients experienced")[0]
+    assert "Kill of n1 and n2 at 2.0 s for 8.0 s." in top and "Summary" not in top
+    assert "faults of nodes         1 kill" in format_summary(check) and check.result.faults == 1
+    for text in (format_summary(check), top):
+        assert "5 nodes, 3 replicas, 2 shards, zones a b, round trips a:b=30ms, election timeout 1 s" in text
+        assert "shard 1 had no majority for 8.4 s, because n1 and n2 were down" in text
+
+
+def test_json_has_the_outages(tmp_path, capsys):
+    times_ns = iter(map(ns, (0, 1.9, 2, 2, 5, 5, 5.1)))
+    with Recorder(tmp_path / "history.jsonl", history([]).header, lambda: next(times_ns)) as recorder:
+        recorder.record(1, "invoke", "get", key="k", shard=1)
+        for step in ("kill", "restart"):
+            for node in ("n1", "n2"):
+                recorder.record_fault("invoke", step, node=node)
+        recorder.record(1, "ok", "get", key="k", version=0)
+    run_app(app, ["check", str(tmp_path / "history.jsonl"), "--json"])
+    (outage,) = json.loads(capsys.readouterr().out)["outages"]
+    expected = {"start_s": 1.9, "duration_s": 3.2, "shards": [1], "nodes": ["n1", "n2"], "cause": "no-majority"}
+    assert outage.items() >= expected.items()
+
+
+def test_one_broken_link_leaves_a_majority():
+    assert assess_shard([THREE["1"]], {}, {"n1": ["n2"], "n2": ["n1"]}, "cut off") == (True, {})
