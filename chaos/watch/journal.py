@@ -17,6 +17,7 @@ from typing import NamedTuple
 import msgspec
 
 from tenfold.chaos.selftest.checkers.disturbances import ELECTED
+from tenfold.chaos.selftest.checkers.outage_evidence import BROKEN_LINKS
 from tenfold.chaos.selftest.history import (
     CLUSTER,
     NEMESIS,
@@ -93,6 +94,7 @@ class Journal:
         self._replicas_seen_ns = 0
         self._moves = deque[Event]()
         self._leaders: defaultdict[int, deque[Event]] = defaultdict(deque)
+        self._broken_links = deque[Event]()
         self._dropped = defaultdict[str, Totals](Totals)
         self._dropped_faults = 0
         self._complete_since_ns = 0
@@ -163,6 +165,10 @@ class Journal:
             if not events or events[-1].term < term:
                 events.append(Event(0, self.now_ns(), CLUSTER, "ok", ELECTED, node=node, shard=shard, term=term))
 
+    def note_broken_links(self, links: list[tuple[str, str]]) -> None:
+        if links != (self._broken_links[-1].links if self._broken_links else []):
+            self._broken_links.append(Event(0, self.now_ns(), CLUSTER, "info", BROKEN_LINKS, links=links))
+
     # -- dropping ------------------------------------------------------------------------------------------------------
 
     def drop_old(self) -> None:
@@ -185,7 +191,7 @@ class Journal:
         return operation.invoked in self._pinned
 
     def _drop_faults(self, cutoff_ns: int) -> None:
-        """Drop the faults, moves and leaders before the window, whose outages the history could no longer show."""
+        """Drop the faults and the changes before the window, whose outages the history could no longer show."""
         for fault in [fault for fault in self.faults if fault.end_ns is not None and not self._pinned]:
             if (fault.end_ns or 0) < cutoff_ns:
                 self.faults.remove(fault)
@@ -193,7 +199,7 @@ class Journal:
         while len(self.faults) > FAULTS_MAX:  # Beside a violation they stay for longer, because they may explain it.
             self.faults.popleft()
             self._dropped_faults += 1
-        for events in self._leaders.values():
+        for events in (*self._leaders.values(), self._broken_links):
             while len(events) > 1 and events[1].time < cutoff_ns:
                 events.popleft()
         while self._moves and self._moves[0].time < cutoff_ns:
@@ -225,7 +231,7 @@ class Journal:
         header = make_header(seed, options, {**cluster, "replicas": self._replicas_for_header()})
         operations = self._pinned | {op.invoked: op for filed in self._filed for op in filed.operations}
         events = [*_operation_events(operations.values()), *self._fault_events(), *self._moves]
-        events += itertools.chain.from_iterable(self._leaders.values())
+        events += itertools.chain(*self._leaders.values(), self._broken_links)
         events.sort(key=lambda event: event.time)  # It is stable, so events of the same instant keep their order.
         encoder = msgspec.json.Encoder()
         with path.open("wb") as file:

@@ -12,6 +12,7 @@ import asyncio
 import time
 from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping
 from contextlib import suppress
+from itertools import combinations
 from types import MappingProxyType
 from typing import Any
 
@@ -128,6 +129,11 @@ class Observer:
         self._may_miss_rules |= any(node.state is NodeState.UP and not node.has_telemetry for node in sample.nodes)
         if self._may_miss_rules or self._rules:
             await self._follow_rules()
+        lost = self._find_lost_peers()
+        links = combinations(sorted(lost), 2)
+        self._journal.note_broken_links(
+            [(one, other) for one, other in links if other in lost[one] and one in lost[other]]
+        )
         self._add_to_timeline(sample)
         self._sampled_ns = started_ns
 

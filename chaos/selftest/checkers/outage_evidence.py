@@ -40,6 +40,8 @@ CUT_OFF = "cut off"
 REPLACED = "replaced as leader"
 UNREACHABLE = "unreachable"
 
+BROKEN_LINKS = "broken-links"
+"""The event of `CLUSTER` with which `chaos watch` records the `links` that the nodes report as broken from now on."""
 SILENCE_TIMEOUTS = 2
 """A follower campaigns after at most this many election timeouts without its leader."""
 
@@ -184,6 +186,7 @@ def _read_voters(history: History) -> dict[int, list[_Voters]]:
 def _split_at_faults(history: History, nodes: set[str]) -> Iterator[_Stretch]:
     """Yield, in order, the stretches in which a fault was in force. A move of replicas also ends a stretch."""
     faults = [(fault, _in_force(fault, history.end_ns)) for fault in find_fault_periods(history) if fault.step.effects]
+    faults += _read_broken_links(history)
     holds = [
         Interval(fault.start_ns, fault.injected_ns or fault.end_ns)
         for fault, _ in faults
@@ -203,6 +206,17 @@ def _split_at_faults(history: History, nodes: set[str]) -> Iterator[_Stretch]:
             node: state for fault in active if (state := _state_during(fault)) for node in fault.target.split(", ")
         }
         yield _Stretch(interval, failures, _find_lost_peers(active, nodes, failures), frozenset(unreachable))
+
+
+def _read_broken_links(history: History) -> Iterator[tuple[FaultPeriod, Interval]]:
+    """Yield the partitions that were only observed, such as those of a firewall."""
+    events = [event for event in history.cluster_events if event.f == BROKEN_LINKS]
+    for event, end_ns in zip(events, [*(later.time for later in events[1:]), history.end_ns], strict=False):
+        if event.links:
+            yield (
+                FaultPeriod(BROKEN_LINKS, "", "", event.time, end_ns, cut_links=event.links),
+                Interval(event.time, end_ns),
+            )
 
 
 def _in_force(fault: FaultPeriod, end_ns: int) -> Interval:

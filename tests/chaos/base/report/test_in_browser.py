@@ -83,7 +83,7 @@ def test_crowded_faults_have_whole_labels_that_do_not_overlap(page, tmp_path):
 def test_the_charts_count_from_the_start_of_a_timeline(page, tmp_path):
     with counting_from(5.5):  # the time of the kill
         page.goto(write_violation(tmp_path).path.as_uri())
-    for heading in ("Throughput and latency", "Leaders"):
+    for heading in ("What the clients experienced", "Leaders"):
         chart = page.locator("section", has=page.get_by_role("heading", name=heading)).locator(".chart-plot").first
         zero = chart.get_by_text("0 s", exact=True).bounding_box()
         kill = chart.locator(".chart-band").bounding_box()

@@ -176,3 +176,11 @@ def test_json_has_the_outages(tmp_path, capsys):
 
 def test_one_broken_link_leaves_a_majority():
     assert assess_shard([THREE["1"]], {}, {"n1": ["n2"], "n2": ["n1"]}, "cut off") == (True, {})
+
+
+@pytest.mark.parametrize(("kind", "advises_kills"), [("kill", False), ("pause", True)])
+def test_the_advice_does_not_ask_for_what_the_run_had(kind, advises_kills, tmp_path):
+    run = history([wait(2, 10.4)], fault(kind, "n1 n2", 2, 10, entry=0), timeline=[{"kind": kind, "at_s": 2.0}])
+    run.header.options["replicas"] = 3
+    advice = next(row.evidence for row in check_history(run, tmp_path).guarantees if row.name == "cluster-available")
+    assert ("add --faults kill" in advice) == advises_kills and "replicas" not in advice

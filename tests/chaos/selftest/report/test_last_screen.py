@@ -274,11 +274,16 @@ def test_the_faults_before_a_violation(since_s, seen_s, ending):
     assert describe_preceding_faults([kill, pause], since_s and since_s * SECOND, seen_s * SECOND).endswith(ending)
 
 
-def test_the_page_opens_with_the_summary_the_faults_of_nodes_and_folded_guarantees(tmp_path):
+def test_the_page_opens_with_the_clients_the_summary_the_faults_of_nodes_and_folded_guarantees(tmp_path):
     write_experiment_report(tmp_path / "report.html", history_of(LOST), check_of(LOST), ClusterTimeline())
     report = ReportReader(tmp_path / "report.html")
-    assert re.findall("<h2>(.*?)</h2>", report.source)[:3] == ["Summary", "Faults of the nodes", "Guarantees"]
-    lanes = {lane["label"]: [bar["label"] for bar in lane["spans"]] for lane in report.data["charts"][0]["lanes"]}
+    titles = ["What the clients experienced", "Summary", "Outages", "Faults of the nodes", "Guarantees"]
+    assert re.findall("<h2>(.*?)</h2>", report.source)[:5] == titles
+    top = report.text.partition(titles[0])[0]
+    assert re.search(
+        r"Data1 of \d+ acknowledged writes was lost\.Violationkv-durable was violated.*after the kill", top
+    )
+    lanes = {lane["label"]: [bar["label"] for bar in lane["spans"]] for lane in report.data["charts"][3]["lanes"]}
     assert lanes == {"n1": ["kill"], "n2": ["blob file corruption"], "n3": []}
     assert "holder" not in str(report.data)
     assert '<details open=""><summary>kv: ' in report.source and "<details><summary>cluster: " in report.source
