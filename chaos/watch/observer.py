@@ -280,7 +280,9 @@ class Observer:
     def _find_lost_peers(self) -> dict[str, set[str]]:
         """The nodes need a while to miss each other, whereas a rule shows a partition at once."""
         up = {name: node for name, node in self._nodes.items() if node.state is NodeState.UP}
-        lost_peers = {name: self._nodes.keys() - {name, *node.peers_up} for name, node in up.items()}
+        lost_peers = {
+            name: {*node.lost_peers, *(self._nodes.keys() - {name, *node.peers_up})} for name, node in up.items()
+        }
         for _, fault in self._rules.values():
             for source, destination in fault.links or ():
                 if source in up and destination in up:

@@ -5,6 +5,7 @@ Such a period is an *obstacle*. It rests on the recorded faults, voters and lead
 * There is no majority while the faults leave no voter that can lead; see `shard_health.py`.
 * An election lasts from the fault of the leader until the next leader is seen, or else until that fault ends. If the
   leader had no fault, it begins two election timeouts before the next leader is seen, and a planned transfer has none.
+  It explains only `ELECTION_TIMEOUTS_MAX` timeouts from its start, and from each return of the majority.
 * The clients are cut off while a fault keeps them from the leader, or from all voters.
 """
 
@@ -20,6 +21,7 @@ from typing import NamedTuple
 from tenfold.chaos.base.outage import OutageCause
 from tenfold.chaos.nemesis.catalog import SILENT
 from tenfold.chaos.nemesis.effects import Effect
+from tenfold.chaos.nemesis.target import failover_unit_s
 from tenfold.chaos.selftest.checkers.disturbances import Leadership, find_leaderships
 from tenfold.chaos.selftest.checkers.excuses import SECOND_NS
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_fault_periods
@@ -44,6 +46,8 @@ BROKEN_LINKS = "broken-links"
 """The event of `CLUSTER` with which `chaos watch` records the `links` that the nodes report as broken from now on."""
 SILENCE_TIMEOUTS = 2
 """A follower campaigns after at most this many election timeouts without its leader."""
+ELECTION_TIMEOUTS_MAX = 5
+"""Enough for a split vote. If a shard with a majority takes longer, something else is wrong."""
 
 
 class Obstacle(NamedTuple):
@@ -79,6 +83,7 @@ class OutageEvidence:
         self._end_ns = history.end_ns
         timeout_s = history.header.cluster.get("election_timeout_s") or DEFAULT_TOPOLOGY.election_timeout_s
         self._silence_ns = round(SILENCE_TIMEOUTS * timeout_s * SECOND_NS)
+        self._election_ns_max = round(ELECTION_TIMEOUTS_MAX * failover_unit_s(timeout_s) * SECOND_NS)
         self._voters = _read_voters(history)
         self._leaderships = find_leaderships(history)
         self._transfers = {
@@ -112,8 +117,15 @@ class OutageEvidence:
                 obstacles.append(Obstacle(shard, OutageCause.NO_MAJORITY, stretch.interval, assessment.troubles))
             if stretch.unreachable:
                 obstacles += self._find_cut_clients(shard, stretch, voter_sets)
+        returns_ns = [obstacle.interval.end_ns for obstacle in obstacles if obstacle.cause is OutageCause.NO_MAJORITY]
         for leadership, successor, term in self._terms(shard):
-            obstacles += self._find_elections(shard, leadership, successor, term, health)
+            for election in self._find_elections(shard, leadership, successor, term, health):
+                start_ns, end_ns = election.interval
+                obstacles += [
+                    election._replace(interval=Interval(since_ns, min(end_ns, since_ns + self._election_ns_max)))
+                    for since_ns in (start_ns, *returns_ns)
+                    if start_ns <= since_ns < end_ns
+                ]
         return obstacles
 
     def _voters_at(self, shard: int, time_ns: int) -> VoterSets:

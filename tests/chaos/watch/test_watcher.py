@@ -83,7 +83,7 @@ async def test_faults_are_told_with_their_outages_and_the_run_is_ok(tmp_path):
     assert (check.result.verdict, check.result.acknowledged_lost) == ("ok", 0), (check.violations, check.undecided)
     assert set(results(check).values()) == {"held"} and check.result.faults == 4
     assert f"stopped for {check.result.max_unavailable_ms / 1000:.1f} s in shards 1, 2" in outage
-    assert {outage.cause for outage in check.outages} == {"election", "no-majority"}, "\n".join(map(str,check.outages))
+    assert {outage.cause for outage in check.outages} == {"election", "no-majority"}, check.outages
     assert check.outages[0].nodes == [leader] and check.outages[-1].nodes == ["n1", "n2", "n3"]
     figures = running.look()
     for column in ("acknowledged", "failed", "unknown"):

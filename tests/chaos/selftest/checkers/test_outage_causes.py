@@ -118,6 +118,10 @@ def test_a_short_election_does_not_explain_a_long_stall():
     assert outage.cause == "unexplained" and "only 500 ms of that is explained, when n1 was down" in outage.description
 
 
+def test_an_election_explains_only_as_long_as_one_may_take():
+    assert causes([wait(2, 17)], fault("kill", "n1", 2, 18), [led("n2", 17, 2)]) == [("unexplained", [1], [])]
+
+
 def test_the_voters_are_those_of_the_time():
     moved = Event(0, ns(1), CLUSTER, "ok", "voters", shard=1, voters=[["n1", "n4", "n5"]])
     assert causes([wait(2, 9)], fault("kill", "n2 n3", 2, 9), [moved]) == [("unexplained", [1], [])]
