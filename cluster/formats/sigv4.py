@@ -14,7 +14,7 @@ from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
 from functools import lru_cache
 from hashlib import sha256
-from urllib.parse import quote, unquote, urlsplit
+from urllib.parse import quote, unquote_plus, urlsplit
 
 ALGORITHM = "AWS4-HMAC-SHA256"
 UNSIGNED_PAYLOAD = "UNSIGNED-PAYLOAD"
@@ -69,7 +69,7 @@ def sign_request(
     `scope` is DATE/REGION/SERVICE/aws4_request. `path` is percent-encoded and `query` is decoded. `signed_headers`
     lists the names of the `headers` to include, in lower case and separated by semicolons.
     """
-    lines = [method, quote(unquote(path)), _canonical_query(query)]
+    lines = [method, quote(unquote_plus(path)), _canonical_query(query)]  # S3 reads a + in the path as a space.
     for name in signed_headers.split(";"):
         value = " ".join(headers.get(name, "").split())
         lines.append(f"{name}:{value}")

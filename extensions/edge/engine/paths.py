@@ -87,9 +87,10 @@ def _parse_reading(path: bytes, separator: re.Pattern[bytes], drop_parameters: b
 def normalize_url(url: bytes) -> bytes:
     """Return one spelling for all percent-encodings of a URL. The cache compares URLs in this form.
 
-    It also decodes `%2F` and `%3F`, so URLs that a service tells apart may have the same result.
+    It also decodes `%2F` and `%3F`, so URLs that a service tells apart may have the same result. A
+    space becomes `+`, which S3 and most parsers of queries read as one.
     """
-    return quote_from_bytes(unquote_to_bytes(url), UNESCAPED + "/?*[]").encode()
+    return quote_from_bytes(unquote_to_bytes(url).replace(b" ", b"+"), UNESCAPED + "/?*[]").encode()
 
 
 @lru_cache(CACHED_MATCHERS_MAX)

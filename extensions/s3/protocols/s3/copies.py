@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from typing import Any
-from urllib.parse import unquote, unquote_to_bytes
+from urllib.parse import unquote
 
 from tenfold.client.blob.state import Object, from_pairs, s3_error_name, to_pairs
 from tenfold.cluster.access.grants import Right
@@ -19,6 +19,7 @@ from tenfold.extensions.aws.protocols.aws.documents import format_timestamp
 from tenfold.extensions.s3.protocols.s3 import access, actions, checksums, customer_keys, description
 from tenfold.extensions.s3.protocols.s3.call import Call
 from tenfold.extensions.s3.protocols.s3.errors import S3Error
+from tenfold.extensions.s3.protocols.s3.paths import decode_path
 from tenfold.extensions.s3.protocols.s3.payload import BYTES_MAX, Payload
 from tenfold.extensions.s3.protocols.s3.responses import ENCRYPTION, STORAGE_CLASS, WEBSITE_REDIRECT, xml
 from tenfold.node.protocols.http.server import Response
@@ -69,7 +70,7 @@ async def read_source(call: Call) -> Source:
 def _parse_source_header(value: str) -> tuple[str, str, str]:
     """Return the bucket, the key and the version in x-amz-copy-source. The version is "" if it names none."""
     path, _, query = value.partition("?")
-    bucket, _, key = unquote_to_bytes(path).decode().removeprefix("/").partition("/")
+    bucket, _, key = decode_path(path).partition("/")
     parameter, _, version = map(unquote, query.partition("="))
     is_valid_query = not query or (parameter == "versionId" and bool(version))
     if not (bucket and key and is_valid_query):

@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from itertools import count
-from urllib.parse import parse_qsl, unquote_to_bytes
+from urllib.parse import parse_qsl
 
 from tenfold.client.client import Client
 from tenfold.cluster.errors import TenfoldError
@@ -28,6 +28,7 @@ from tenfold.extensions.aws.protocols.aws.signing_keys import SigningKeys
 from tenfold.extensions.s3.protocols.s3 import access, cors, faults, form, operations, parameters, trace
 from tenfold.extensions.s3.protocols.s3.call import Call, check_key
 from tenfold.extensions.s3.protocols.s3.errors import S3Error, error_response, status_and_message, to_s3_error
+from tenfold.extensions.s3.protocols.s3.paths import decode_path
 from tenfold.node.faults.hook import RequestHook
 from tenfold.node.faults.pipeline import Failure, Pipeline
 from tenfold.node.faults.table import Request as HookRequest
@@ -139,7 +140,7 @@ def locate(call: Call) -> str:
     """Set the bucket and the key of a call, and return its path with the bucket in front. Raises S3Error."""
     path = _path_style(call.request)
     try:
-        call.bucket, _, call.key = unquote_to_bytes(path).decode().removeprefix("/").partition("/")
+        call.bucket, _, call.key = decode_path(path).partition("/")
     except UnicodeDecodeError:
         raise S3Error("InvalidURI") from None
     return path

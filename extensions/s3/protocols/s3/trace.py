@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from hashlib import sha256
-from urllib.parse import unquote
 
 from tenfold.extensions.aws.protocols.aws.operations import INVOCATION_HEADER
 from tenfold.extensions.s3.protocols.s3.call import Call
 from tenfold.extensions.s3.protocols.s3.faults import body_size, preload_small_body
+from tenfold.extensions.s3.protocols.s3.paths import decode_path
 from tenfold.node.faults.details import Details, Outcome, counted, render, render_fields
 from tenfold.node.faults.ticket import current_ticket
 from tenfold.node.protocols.http.server import Response
@@ -21,7 +21,7 @@ async def detail(call: Call) -> Details:
     path = f"{call.bucket}/{call.key}" if call.key else call.bucket
     options = {name: call.arguments[name] for name in SHOWN_ARGUMENTS if call.arguments.get(name)}
     options |= {name: call.headers[name] for name in SHOWN_HEADERS if name in call.headers}
-    source = unquote(options.get("x-amz-copy-source", "").partition("?")[0]).removeprefix("/")
+    source = decode_path(options.get("x-amz-copy-source", "").partition("?")[0], errors="replace")
     size = body_size(call)
     ticket = current_ticket()
     is_gated = ticket is not None and ticket.is_gated

@@ -341,3 +341,15 @@ def test_a_completed_upload_is_gone(s3, bucket):
 )
 def test_an_impossible_checksum_type_is_refused(s3, bucket, choice):
     assert error_of(s3.create_multipart_upload, Bucket=bucket, Key="k", **choice) == "InvalidRequest"
+
+
+@pytest.mark.parametrize(("spelling", "key"), [("a+b", "a b"), ("a%20b", "a b"), ("a%2Bb", "a+b")])
+def test_a_plus_in_the_source_of_a_copy_is_a_space(world, s3, bucket, spelling, key):
+    for name in ("a b", "a+b"):
+        s3.put_object(Bucket=bucket, Key=name, Body=name.encode())
+    source = {"x-amz-copy-source": f"{bucket}/{spelling}"}
+    world.send("PUT", f"/{bucket}/copy", headers=source)
+    assert s3.get_object(Bucket=bucket, Key="copy")["Body"].read() == key.encode()
+    upload, _ = start_upload(s3, bucket)
+    world.send("PUT", f"/{bucket}/film?partNumber=1&uploadId={upload['UploadId']}", headers=source)
+    assert s3.list_parts(**upload)["Parts"][0]["ETag"] == s3.head_object(Bucket=bucket, Key=key)["ETag"]

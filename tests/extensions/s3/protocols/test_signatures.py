@@ -41,6 +41,18 @@ def test_a_plus_in_the_query_is_signed_as_a_space(world, s3, bucket):
     assert b"<Key>a b</Key>" in response.body
 
 
+def test_a_plus_in_the_path_is_a_space_and_is_signed_as_one(world, s3, bucket):
+    def fetch_with_plus(signed_key):
+        request = AWSRequest("GET", f"{world.url}/{bucket}/{signed_key}")
+        S3SigV4QueryAuth(CREDENTIALS, "s3", "us-east-1").add_auth(request)
+        return fetch("GET", request.url.replace(signed_key, "a+b"))
+
+    for key in ("a b", "a+b"):
+        s3.put_object(Bucket=bucket, Key=key, Body=key.encode())
+    assert fetch_with_plus("a%20b").body == b"a b"
+    assert fetch_with_plus("a%2Bb").code == "SignatureDoesNotMatch"
+
+
 def test_the_date_header_may_replace_x_amz_date(world, bucket):
     assert world.send("GET", f"/{bucket}", headers={"Date": formatdate()}).status == 200
 
