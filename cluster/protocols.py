@@ -97,6 +97,8 @@ class ProtocolSpec(msgspec.Struct, forbid_unknown_fields=True):
     `{secret}`, `{bearer}` for a bearer token, and `{login}`, which is the `user:secret@` of a URL."""
     login_variables: dict[str, str] = {}
     """Further variables for clients that must log in, which the owner of a local cluster need not do everywhere."""
+    plain_variables: dict[str, str] = {}
+    """The variables that are added only without TLS."""
     tls_variables: dict[str, str] = {}
     """The variables that are added or replaced for TLS. They may also contain `{ca_file}`, `{quoted_ca_file}` for a
     URL, and `{sasl}`, which is `SASL_` if authentication is on."""
@@ -277,8 +279,7 @@ class ProtocolSettings(msgspec.Struct, forbid_unknown_fields=True):
         # With authentication on, only the cluster's owner, on a connection without TLS, can do without these variables.
         if secret and (ca_file or user != USER):
             templates |= spec.login_variables
-        if ca_file:
-            templates |= spec.tls_variables
+        templates |= spec.tls_variables if ca_file else spec.plain_variables
         return {name: template.format(**placeholders) for name, template in templates.items()}
 
 

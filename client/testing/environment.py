@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import unquote, urlsplit
 
 from tenfold.cluster.protocols import PROTOCOLS, TESTED_PROGRAM_APP_ID, USER
-from tenfold.cluster.security.addresses import split_address
+from tenfold.cluster.proxy_exceptions import proxy_exceptions
 from tenfold.cluster.security.token import ADDRESS_VARIABLE
 from tenfold.cluster.wire.core_settings import without_core_settings
 
@@ -23,7 +23,9 @@ if TYPE_CHECKING:
     from tenfold.cluster.handle import ClusterHandle
 
 DECLARED_NAMES = frozenset(
-    name for spec in PROTOCOLS.values() for name in (*spec.variables, *spec.login_variables, *spec.tls_variables)
+    name
+    for spec in PROTOCOLS.values()
+    for name in (*spec.variables, *spec.login_variables, *spec.plain_variables, *spec.tls_variables)
 ) - {"NODE_EXTRA_CA_CERTS"}  # This only adds to the trusted CAs, and other servers may need it.
 """Every variable that `tenfold env` can print. They are hidden also if this cluster does not set them."""
 
@@ -119,8 +121,6 @@ FIXED_VALUES = {
     "DISABLE_GCS_PYTHON_CLIENT_OTEL_BUCKET_METADATA": "true",
 }
 
-PROXY_NAMES = ("http_proxy", "https_proxy", "all_proxy", "grpc_proxy")
-
 
 def program_environment(cluster: ClusterHandle) -> dict[str, str]:
     """Return the whole environment for a user's code that is tested against a running `cluster`.
@@ -133,7 +133,7 @@ def program_environment(cluster: ClusterHandle) -> dict[str, str]:
     inherited = {name: value for name, value in own.items() if not _leads_elsewhere(name, value, addresses)}
     variables = cluster.env()
     variables |= _libpq_variables(variables.get("DATABASE_URL"))
-    return inherited | FIXED_VALUES | _proxy_exceptions(addresses) | _native_variables(cluster) | variables
+    return inherited | FIXED_VALUES | _native_variables(cluster) | variables | proxy_exceptions(addresses)
 
 
 def _libpq_variables(database_url: str | None) -> dict[str, str]:
@@ -169,15 +169,6 @@ def _native_variables(cluster: ClusterHandle) -> dict[str, str]:
     if cluster.directory is None or cluster.directory.resolve() != Path(".tenfold").resolve():
         variables[ADDRESS_VARIABLE] = ",".join(cluster.addresses.values())
     return variables
-
-
-def _proxy_exceptions(addresses: set[str]) -> dict[str, str]:
-    """Return the variables that keep requests for `addresses` away from the user's HTTP proxy, if there is one."""
-    exceptions = os.environ.get("no_proxy") or os.environ.get("NO_PROXY", "")
-    if exceptions == "*" or not any(name.lower() in PROXY_NAMES for name in os.environ):
-        return {}
-    hosts = sorted({"localhost", *(split_address(address)[0] for address in addresses)})
-    return dict.fromkeys(("no_proxy", "NO_PROXY"), ",".join(filter(None, [exceptions, *hosts])))
 
 
 class ClientEnvironment:

@@ -39,6 +39,7 @@ from tenfold.cluster.local.snapshot import Snapshot, discard_snapshot, restore_s
 from tenfold.cluster.local.sql_superuser import choose_sql_superuser, warn_about_bypassed_policies
 from tenfold.cluster.local.startup import stopping_on_overload, wait_until_connected
 from tenfold.cluster.protocols import Login, ProtocolSettings, parse_service_names, update_settings
+from tenfold.cluster.proxy_exceptions import proxy_exceptions
 from tenfold.cluster.renamed import resolve_argument
 from tenfold.cluster.ring.zones import require_zone
 from tenfold.cluster.status_table import StatusList
@@ -262,6 +263,8 @@ class LocalCluster(MemberOperations, ClusterHandle):
             addresses, _ = self.endpoints()
             for endpoint, address in addresses.items():
                 variables |= protocols.variables(endpoint, address, login, ClientTls(self.layout.root).ca_file)
+            if addresses:
+                variables |= proxy_exceptions(addresses.values())
         return variables
 
     def endpoints(self) -> tuple[dict[str, str], dict[str, str]]:

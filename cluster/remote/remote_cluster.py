@@ -28,6 +28,7 @@ from tenfold.cluster.membership.generations import is_later_generation
 from tenfold.cluster.node_address import NodeAddress
 from tenfold.cluster.ports import ChannelBroken, Dial, WrongNode
 from tenfold.cluster.protocols import Login, ProtocolSettings
+from tenfold.cluster.proxy_exceptions import proxy_exceptions
 from tenfold.cluster.remote.ca_file import store_ca_certificate
 from tenfold.cluster.remote.cluster_choice import choose_cluster
 from tenfold.cluster.remote.host_names import find_certified_name
@@ -306,6 +307,7 @@ class RemoteCluster(ClusterHandle):
             variables[TOKEN_VARIABLE] = self.target.token
             login = self._own_login()
         addresses, _ = self.endpoints()
+        variables |= proxy_exceptions([*self.seeds, *addresses.values()])
         if "kafka" in addresses:
             addresses["kafka"] = self._kafka_brokers(addresses["kafka"])
         if ca_file:

@@ -25,7 +25,7 @@ def update(index: str) -> str:
     """Return `index` with the current table."""
     rows = []
     for protocol in PROTOCOLS.values():
-        variables = code_list(protocol.variables)
+        variables = code_list(protocol.variables | protocol.plain_variables)
         for service in protocol.serves:
             title, page = TITLES_AND_PAGES.get(service, (service.capitalize(), service))
             rows.append((f"[{title}](services/{page}.md)", f"`{service}`", variables, str(protocol.port)))

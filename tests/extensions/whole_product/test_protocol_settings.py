@@ -31,6 +31,12 @@ def test_an_unknown_protocol_is_named_in_the_error():
         update_settings(None, ["sqss"], None)
 
 
+def test_rusts_object_store_may_use_http_only_without_tls():
+    settings = update_settings(None, None, None)
+    assert settings.variables("aws", "h:1")["AWS_ALLOW_HTTP"] == "true"
+    assert "AWS_ALLOW_HTTP" not in settings.variables("aws", "h:1", ca_file="ca.pem")
+
+
 def test_aws_clients_get_the_region_under_both_names():
     """boto3 reads AWS_DEFAULT_REGION; the SDKs for Go, Java and JavaScript read only AWS_REGION."""
     variables = update_settings(None, None, None).variables("aws", "h:1")
