@@ -21,7 +21,7 @@ import re
 from collections import OrderedDict
 from collections.abc import Mapping
 from hashlib import blake2b
-from time import time
+from time import monotonic, time
 from typing import NamedTuple, TypeVar
 from urllib.parse import urljoin
 
@@ -43,6 +43,7 @@ from tenfold.extensions.edge.engine.paths import normalize_url
 from tenfold.extensions.edge.engine.pipeline import resume_policies
 
 UNCACHEABLE_S = 10.0  # after an uncacheable response, requests for its URL are not collapsed for this long
+BODY_WAIT_SHARE = 0.5  # of the route's timeout; requests do not wait for a body that has been arriving for longer
 TRACKED_URLS_MAX = 10_000  # in each of `Cache.uncacheable_until` and `Cache.modified_urls`
 CONDITIONAL_HEADERS = frozenset((b"if-none-match", b"if-modified-since", b"range", b"if-range"))
 VALIDATOR_HEADERS = (b"etag", b"last-modified", b"content-length")
@@ -105,6 +106,12 @@ class Cache:
             exchange.client.flush()
         else:
             resume_policies(exchange, waiter.position)
+
+    def release_overdue_waiters(self, now: float) -> None:
+        """Send the requests that wait for an overdue body to the service. `now` is the monotonic time."""
+        for fetch in list(self.shared_fetches.values()):
+            if fetch.is_body_overdue(now):
+                fetch.stop_sharing()
 
     def cache_status(self, url: bytes, outcome: bytes, ttl_s: float) -> bytes:
         """Return the value of a Cache-Status header (RFC 9211)."""
@@ -188,6 +195,7 @@ class Fetch:
     via_shield = False  # the request goes to the URL's shield instead of the service
     _replacement_body: bytes | None = None  # of a stored response that is sent in place of the server's
     _body_bytes = 0
+    _head_arrived_at: float | None = None  # monotonic
 
     def __init__(
         self,
@@ -247,6 +255,18 @@ class Fetch:
         if self.entry is not None and self._exchange.backend is not None:
             self._exchange.backend.transport.resume_reading()
 
+    def is_body_overdue(self, now: float) -> bool:
+        """Return whether the body has been arriving for so long that it may never end. `now` is monotonic."""
+        assert self._exchange.route is not None
+        wait_s = self._exchange.route.spec.timeout_s * BODY_WAIT_SHARE
+        return self._head_arrived_at is not None and now - self._head_arrived_at > wait_s
+
+    def stop_sharing(self) -> None:
+        """Let the waiters and the next requests fetch the URL themselves. The response is still stored if it ends."""
+        _track_url(self._cache.uncacheable_until, self.url, time() + UNCACHEABLE_S)
+        self._restore_flow_control()
+        self._resume_waiters(None)
+
     def is_storing_for_waiters(self) -> bool:
         """Return whether other requests wait for a response that is being stored."""
         return bool(self.waiters) and self.entry is not None
@@ -260,6 +280,7 @@ class Fetch:
         """
         stale = self._stale
         now = time()
+        self._head_arrived_at = monotonic()
         self._exchange.headers = self._client_headers  # this undoes `_add_validators`
         if stale is not None and status == 304 and self.is_revalidation:
             return self._substitute(self._revalidate(stale, headers), now, status)
@@ -272,6 +293,9 @@ class Fetch:
         outcome = b"fwd=" + self._miss_reason
         if self.entry is not None:
             cache_status = self._cache.cache_status(self.url, outcome + b"; stored", self.entry.fresh_until - now)
+            content_type = combined_value(headers, b"content-type") or b""
+            if self.is_shared and content_type.lower().startswith(b"text/event-stream"):
+                self.stop_sharing()
         else:
             cache_status = self._cache.name + b"; " + outcome
             if self.is_shared:
@@ -355,12 +379,16 @@ class Fetch:
 
     def abandon(self) -> None:
         """Give up on storing the response. The waiters repeat their lookup, and flow control applies again."""
-        exchange = self._exchange
-        if self.is_storing_for_waiters() and exchange.client.is_write_paused and exchange.backend is not None:
-            exchange.backend.transport.pause_reading()
+        self._restore_flow_control()
         self.entry = None
         self._body_parts = []
         self._release_waiters(None)
+
+    def _restore_flow_control(self) -> None:
+        """Let a slow client slow the server down again, before the waiters leave."""
+        exchange = self._exchange
+        if self.is_storing_for_waiters() and exchange.client.is_write_paused and exchange.backend is not None:
+            exchange.backend.transport.pause_reading()
 
     def bypass_shield(self) -> bool:
         """Send the request to the service, because the shield did not answer. Return whether that was possible."""
@@ -375,8 +403,12 @@ class Fetch:
         return can_retry
 
     def _release_waiters(self, response: CachedResponse | None) -> None:
-        """Unregister the fetch, and schedule each waiting request to continue with `response`."""
+        """Unregister the fetch, and let the waiting requests continue with `response`."""
         self._cache.fetches.discard(self)
+        self._resume_waiters(response)
+
+    def _resume_waiters(self, response: CachedResponse | None) -> None:
+        """Accept no further waiters, and schedule each to continue with `response`."""
         if not self.is_shared:
             return
         self.is_shared = False
@@ -384,6 +416,7 @@ class Fetch:
         for waiter in self.waiters:
             if not waiter.exchange.client.transport.is_closing():
                 asyncio.get_running_loop().call_soon(self._cache.resume_waiter, waiter, self.url, response)
+        self.waiters = []
 
 
 def _resolve_location(base_url: bytes, location: bytes) -> bytes:

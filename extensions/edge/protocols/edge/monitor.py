@@ -42,6 +42,7 @@ def sweep(proxy: Proxy, now: float) -> None:
     _avoid_unresponsive_nodes(proxy)
     for client in list(proxy.clients):
         _enforce_timeouts(proxy, client, now)
+    proxy.cache.release_overdue_waiters(now)
     for server in proxy.servers.values():
         idle = server.idle_connections  # in the order in which they became idle
         while idle and now - idle[0].last_active > BACKEND_IDLE_S:

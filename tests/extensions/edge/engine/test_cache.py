@@ -3,6 +3,7 @@
 import asyncio
 import socket
 from collections import OrderedDict
+from contextlib import AsyncExitStack
 from time import monotonic
 
 import pytest
@@ -11,7 +12,7 @@ from tenfold.extensions.edge.engine import cache, cached_response
 from tenfold.extensions.edge.protocols.edge.endpoint import ConfigurationFollower
 from tenfold.extensions.edge.protocols.edge.monitor import sweep
 from tests.client.fake_cluster import FakeCluster
-from tests.extensions.edge.protocols.harness import Harness, bound_socket, wait_until
+from tests.extensions.edge.protocols.harness import Harness, HttpClient, bound_socket, wait_until
 
 
 class Shop(Harness):
@@ -103,6 +104,48 @@ async def test_concurrent_requests_share_one_fetch_even_if_the_first_client_is_s
         assert {(response[0], len(response[3])) for response in await asyncio.gather(*others)} == {(200, 8 << 20)}
         assert "collapsed" in (await others[0])[1] and len(shop.requests) == 1
         slow.close()
+
+
+class Ticker(Shop):
+    """A service whose response never ends."""
+
+    async def serve(self, reader, writer):
+        self.requests.append(await reader.readuntil(b"\r\n\r\n"))
+        writer.write(f"HTTP/1.1 200 -\r\n{self.headers}\r\n\r\ntick".encode())
+        await reader.read()
+        writer.close()
+
+    async def open_clients(self, stack, count):
+        clients = [await stack.enter_async_context(HttpClient(self)) for _ in range(count)]
+        for client in clients:
+            client.writer.write(b"GET /a HTTP/1.1\r\nhost: localhost\r\n\r\n")
+        return clients
+
+
+async def test_no_request_waits_for_the_end_of_an_event_stream():
+    async with Ticker() as ticker, AsyncExitStack() as stack:
+        ticker.headers += "\r\ncontent-type: text/event-stream; charset=utf-8"
+        assert [(await client.read_response())[0] for client in await ticker.open_clients(stack, 3)] == [200] * 3
+
+
+async def test_requests_wait_for_an_endless_body_for_half_of_the_timeout():
+    async with Ticker() as ticker, AsyncExitStack() as stack:
+        (first,) = await ticker.open_clients(stack, 1)
+        await first.read_response()
+        others = await ticker.open_clients(stack, 2)
+        await ticker.wait_for_waiters(2)
+        sweep(ticker.edge, monotonic() + 20)
+        assert len(ticker.cache.shared_fetches[b"localhost/a"].waiters) == 2
+        sweep(ticker.edge, monotonic() + 31)
+        assert [(await client.read_response())[0] for client in others] == [200, 200]
+
+
+async def test_a_write_invalidates_both_spellings_of_a_space_but_they_share_no_response():
+    async with Shop() as shop:
+        shop.body = b""  # The service then returns the target.
+        assert [(await shop.request(path))[3] for path in ("/a+b", "/a%20b")] == [b"/a+b", b"/a%20b"]
+        await shop.request("/a%20b", method="PUT")
+        assert "uri-miss" in (await shop.request("/a+b"))[1]
 
 
 async def test_stale_while_revalidate_and_stale_if_error():
