@@ -9,6 +9,9 @@ these parts. A producer's decisions are numbered (`number`), which makes a repea
 
 The coordinator shard is the shard of the transactional ID. It allocates the producer's ID and encodes its own number in
 it, so either ID leads to the same shard.
+
+A transaction is *hanging* if that shard does not know its producer, as after a recovery that has lost the shard. Nobody
+can commit it any more, so each part aborts it by itself.
 """
 
 from __future__ import annotations
@@ -25,8 +28,9 @@ from tenfold.client.stream.topics import PARTITIONS_MAX, Topics
 from tenfold.cluster.formats.record_batches import coordinator_shard_of, txn_marker
 from tenfold.proto.gen.stream_pb2 import StreamOp, StreamQuery, StreamTransaction
 
+# The values of `StreamTransaction.decided`, which is 0 while undecided.
+ABORT = 1
 COMMIT = 2
-"""The value of `StreamTransaction.decided` for a commit. It is 1 for an abort, and 0 while undecided."""
 
 
 class TransactionFinisher:
@@ -44,6 +48,14 @@ class TransactionFinisher:
         """
         if not ended.decided:
             return
+        await self._write_markers(ended)
+        if not ended.name:  # It was hanging, so it has no coordinator.
+            return
+        completion = _op_for_decision(StreamOp.DONE, ended)
+        completion.name = ended.name  # the transactional ID, which also determines the coordinator shard
+        await self._topics.run(self._context.router.shard_of(ended.name.encode()), completion)
+
+    async def _write_markers(self, ended: StreamTransaction) -> None:
         router = self._context.router
         commits = ended.decided == COMMIT
         batch = txn_marker(time.time_ns() // 1_000_000, ended.producer, ended.epoch, commits=commits)
@@ -57,12 +69,9 @@ class TransactionFinisher:
             shard = router.shard_of(group.encode()) if group else self._topics.shard_of(part.topic, part.partition)
             writes.append(self._topics.run(shard, marker))
         await asyncio.gather(*writes)
-        completion = _op_for_decision(StreamOp.DONE, ended)
-        completion.name = ended.name  # the transactional ID, which also determines the coordinator shard
-        await self._topics.run(router.shard_of(ended.name.encode()), completion)
 
     async def sweep(self, shard: int) -> None:
-        """End the transactions with records or offsets in `shard` that are decided or have timed out.
+        """End the transactions with records or offsets in `shard` that are decided, have timed out or are hanging.
 
         Offsets that arrived after their transaction had ended are added to a new one, whose timeout aborts them.
         """
@@ -72,9 +81,9 @@ class TransactionFinisher:
         pending = {(row.name, row.producer): row for row in unfinished.pending}
         steps_by_producer: dict[int, list[Callable[[], Awaitable[object]]]] = defaultdict(list)
         for expire in unfinished.rows:  # an EXPIRE operation for each open transaction with records here
-            steps_by_producer[expire.producer].append(partial(self._expire, expire))
-        for (group, producer), row in pending.items():
-            steps_by_producer[producer].append(partial(self._sweep_offsets, group, producer, row.topic))
+            steps_by_producer[expire.producer].append(partial(self._expire, expire, expire))
+        for row in pending.values():
+            steps_by_producer[row.producer].append(partial(self._sweep_offsets, row))
 
         async def run_in_order(steps: list[Callable[[], Awaitable[object]]]) -> None:
             for step in steps:
@@ -83,26 +92,29 @@ class TransactionFinisher:
         # A transaction that needs a shard that is down must not hold up those of other producers.
         await finish_all(map(run_in_order, steps_by_producer.values()))
 
-    async def _sweep_offsets(self, group: str, producer: int, topic: str) -> None:
-        """End the transaction in which `producer` has written offsets of `group`, if it is decided or has timed out.
+    async def _sweep_offsets(self, row: StreamOp) -> None:
+        """End the transaction that has written the pending offset `row`, unless it may still continue.
 
-        An EXPIRE operation must name a partition, which then joins the transaction. It names one that `topic` cannot
+        An EXPIRE operation must name a partition, which then joins the transaction. It names one that no topic can
         have, because the producer could otherwise write to a partition that it has not added.
         """
-        expire = StreamOp(kind=StreamOp.EXPIRE, producer=producer, topic=topic, partition=PARTITIONS_MAX)
-        transaction = await self._expire(expire)
+        expire = StreamOp(kind=StreamOp.EXPIRE, producer=row.producer, topic=row.topic, partition=PARTITIONS_MAX)
+        transaction = await self._expire(expire, row)
         # The producer has a transactional ID (`name`), but has neither begun a transaction nor one to complete.
         is_between_transactions = bool(transaction.name) and not transaction.decided and not transaction.begun
         if is_between_transactions:
-            await self._adopt_offsets(transaction, group)
+            await self._adopt_offsets(transaction, row.name)
 
-    async def _expire(self, expire: StreamOp) -> StreamTransaction:
+    async def _expire(self, expire: StreamOp, row: StreamOp) -> StreamTransaction:
         """Abort a transaction if it has timed out, write its markers if it is decided, and return its state.
 
-        `expire` is an EXPIRE operation that names the transaction's producer.
+        `expire` is an EXPIRE operation that names the transaction's producer, and `row` is what LEFT has listed.
         """
         (result,) = await self._topics.run(coordinator_shard_of(expire.producer), expire)
-        await self.finish_transaction(result.transaction)
+        if result.transaction.producer:
+            await self.finish_transaction(result.transaction)
+        elif not result.error:
+            await self.finish_transaction(hanging_abort(row))
         return result.transaction
 
     async def _adopt_offsets(self, transaction: StreamTransaction, group: str) -> None:
@@ -116,6 +128,16 @@ class TransactionFinisher:
             join.producer = transaction.producer
             join.epoch = transaction.epoch
             await self._topics.run(coordinator_shard_of(transaction.producer), join)
+
+
+def hanging_abort(row: StreamOp) -> StreamTransaction:
+    """Return the decision that aborts a hanging transaction in one part. `row` describes it as the query LEFT does.
+
+    Its number follows that of the part's last marker. If `row` is outdated, a marker has ended the transaction since,
+    and this one has no effect.
+    """
+    part = StreamOp(name=row.name) if row.name else StreamOp(topic=row.topic, partition=row.partition)
+    return StreamTransaction(producer=row.producer, epoch=row.epoch, number=row.number + 1, decided=ABORT, parts=[part])
 
 
 def _op_for_decision(kind: StreamOp.Kind.ValueType, transaction: StreamTransaction) -> StreamOp:

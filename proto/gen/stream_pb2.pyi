@@ -679,7 +679,7 @@ class StreamAnswer(_message.Message):
     @_builtins.property
     def pending(self) -> _containers.RepeatedCompositeFieldContainer[Global___StreamOp]:
         """OFFSETS and LEFT: the offsets that open transactions have written, each with the group as `name`, and with
-        `producer`, `topic` and `partition`.
+        `producer`, `topic` and `partition`. In LEFT, these and `rows` have the `number` and `epoch` of the last marker.
         """
 
     @_builtins.property

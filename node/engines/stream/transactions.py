@@ -262,6 +262,13 @@ def last_marker(key: bytes, view: ReadView) -> Marker | None:
     return None if row is None else Marker(*_MARKER.unpack(row))
 
 
+def with_last_marker(row: StreamOp, key: bytes, view: ReadView) -> StreamOp:
+    """Give a row of the query LEFT the number and the epoch of the marker under `key`, if there is one."""
+    if (marker := last_marker(key, view)) is not None:
+        row.number, row.epoch = marker
+    return row
+
+
 def record_marker(key: bytes, op: StreamOp, view: View) -> bool:
     """Store the decision number and the epoch of the marker `op` under `key`, and return True.
 
@@ -301,5 +308,6 @@ def expire_ops(view: ReadView) -> list[StreamOp]:
     for key, _ in view.scan(*keys.prefix_range(keys.OPEN_TRANSACTION)):
         name, _, _ = key.removeprefix(keys.OPEN_TRANSACTION).partition(b"\0")
         topic, partition = parse_partition_name(name)
-        ops.append(StreamOp(kind=StreamOp.EXPIRE, producer=keys.trailing_int(key), topic=topic, partition=partition))
+        op = StreamOp(kind=StreamOp.EXPIRE, producer=keys.trailing_int(key), topic=topic, partition=partition)
+        ops.append(with_last_marker(op, keys.PARTITION_MARKER + key.removeprefix(keys.OPEN_TRANSACTION), view))
     return ops

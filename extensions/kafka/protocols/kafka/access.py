@@ -28,8 +28,11 @@ OPEN_APIS = frozenset((ApiKey.API_VERSIONS, ApiKey.METADATA, ApiKey.DESCRIBE_CLU
 
 The handler of Metadata checks each topic itself. DescribeCluster reports nothing that Metadata does not.
 """
-APIS_THAT_MAY_NAME_NOTHING = frozenset((ApiKey.FETCH, ApiKey.INIT_PRODUCER_ID))
-"""In any other API, a request without names asks about everything, and needs the right on the whole service."""
+APIS_THAT_MAY_NAME_NOTHING = frozenset((ApiKey.FETCH, ApiKey.INIT_PRODUCER_ID, ApiKey.LIST_TRANSACTIONS))
+"""In any other API, a request without names asks about everything, and needs the right on the whole service.
+
+The handler of ListTransactions checks each transactional id itself.
+"""
 OFFSETS_IN_TRANSACTIONS = frozenset((ApiKey.TXN_OFFSET_COMMIT, ApiKey.ADD_OFFSETS_TO_TXN))
 """These need the write right on their transactional id, but only the read right on their group and topics."""
 GROUP_APIS = frozenset(
@@ -102,7 +105,7 @@ def _reaches_beyond_its_names(request: object, right: Right) -> bool:
 
 def _code_for_other_names(key: int, request: object) -> ErrorCode:
     """Return the authorization error for a request's names other than its `group_id` and `transactional_id`."""
-    if key in (ApiKey.INIT_PRODUCER_ID, ApiKey.DESCRIBE_LOG_DIRS, ApiKey.LIST_TRANSACTIONS):
+    if key in (ApiKey.INIT_PRODUCER_ID, ApiKey.DESCRIBE_LOG_DIRS, ApiKey.LIST_TRANSACTIONS, ApiKey.WRITE_TXN_MARKERS):
         return ErrorCode.cluster_authorization_failed
     if key == ApiKey.DESCRIBE_TRANSACTIONS or getattr(request, "key_type", None) == TRANSACTION_KEY_TYPE:
         return ErrorCode.transactional_id_authorization_failed

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from enum import StrEnum
 from itertools import islice
@@ -25,7 +26,9 @@ from kio.schema.write_txn_markers.v1 import response as markers
 from kio.schema.write_txn_markers.v1.request import WritableTxnMarker, WriteTxnMarkersRequest
 from kio.static.primitive import TZAware, i16, i32, i32Timedelta, i64
 
-from tenfold.cluster.formats.record_batches import coordinator_shard_of
+from tenfold.client.stream.transactions import hanging_abort
+from tenfold.cluster.access.grants import Right
+from tenfold.cluster.formats.record_batches import TOPIC_NAME, coordinator_shard_of
 from tenfold.extensions.kafka.protocols.kafka.api import Caller, gather_results
 from tenfold.extensions.kafka.protocols.kafka.broker import Broker, LocalPartition, TopicPartition
 from tenfold.extensions.kafka.protocols.kafka.errors import KafkaError, code_of, message_of
@@ -79,6 +82,8 @@ class TransactionAdminHandlers:
         return build_describe_producers_response(request, await gather_results(work, ErrorCode.not_leader_or_follower))
 
     async def _producers(self, topic: str, index: int) -> Sequence[ProducerSummary]:
+        if not TOPIC_NAME.match(topic):
+            raise KafkaError(ErrorCode.invalid_topic_exception, "the topic's name is invalid")
         summaries: list[ProducerSummary] = []
         while True:
             await self._broker.node.ports.slices.turn()
@@ -98,18 +103,21 @@ class TransactionAdminHandlers:
     async def describe_transactions(
         self, request: DescribeTransactionsRequest, caller: Caller
     ) -> described.DescribeTransactionsResponse:
-        """Describe the current or last transaction of each transactional id."""
-        work = [self._describe(name) for name in request.transactional_ids]
+        """Describe the current or last transaction of each id, with the topics that the client may read."""
+        work = [self._describe(name, caller) for name in request.transactional_ids]
         return build_describe_transactions_response(request, await gather_results(work, ErrorCode.not_coordinator))
 
-    async def _describe(self, name: str) -> described.TransactionState:
+    async def _describe(self, name: str, caller: Caller) -> described.TransactionState:
+        if not name:
+            raise KafkaError(ErrorCode.invalid_request, "a transactional id must not be empty")
         replica = self._broker.local_leader(name.encode())
         if replica is None:
             raise KafkaError(ErrorCode.not_coordinator)
         transaction = transactions.get_transaction(name, replica.state.view("stream"))
         if not transaction.producer:
             raise KafkaError(ErrorCode.transactional_id_not_found)
-        return _transaction_row(name, transaction, self._start_time_ms(transaction, replica))
+        row = _transaction_row(name, transaction, self._start_time_ms(transaction, replica))
+        return replace(row, topics=tuple(topic for topic in row.topics if caller.may(Right.READ, topic.topic)))
 
     def _start_time_ms(self, transaction: StreamTransaction, coordinator: Replica) -> int:
         """Return the Unix time at which a transaction began. Time without a leader since then makes it seem later."""
@@ -120,7 +128,7 @@ class TransactionAdminHandlers:
     async def list_transactions(
         self, request: ListTransactionsRequest, caller: Caller
     ) -> listed.ListTransactionsResponse:
-        """List the transactional ids that this node coordinates, and that pass all filters."""
+        """List the transactional ids that this node coordinates and the client may read, if they pass all filters."""
         passes = self._filter_of(request)
         rows = []
         for replica in [replica for replica in self._broker.local_data_replicas() if replica.leading]:
@@ -134,7 +142,7 @@ class TransactionAdminHandlers:
                         transaction_state=state_of(transaction).value,
                     )
                     for transaction in page
-                    if passes(transaction, replica)
+                    if caller.may(Right.READ, transaction.name) and passes(transaction, replica)
                 ]
         return listed.ListTransactionsResponse(
             throttle_time=NO_THROTTLE,
@@ -169,7 +177,8 @@ class TransactionAdminHandlers:
         """Abort the transaction that a producer has open in each partition.
 
         Kafka writes the marker to that partition alone, so the rest of the transaction can still commit. Here the
-        coordinator aborts all of it and fences the producer, as after a timeout.
+        coordinator aborts all of it and fences the producer, as after a timeout. Only a transaction that the
+        coordinator does not know is aborted in the named partitions alone.
         """
         work = [
             self._abort(marker, topic.name, index)
@@ -189,11 +198,14 @@ class TransactionAdminHandlers:
             raise KafkaError(ErrorCode.invalid_producer_epoch)
         # As in a sweep, EXPIRE finds the transaction by its producer id, and makes sure that the partition is in it.
         expire = StreamOp(kind=StreamOp.EXPIRE, producer=producer_id, topic=topic, partition=index)
+        expire.number = partition.last_decision_number(producer_id, view)
+        expire.epoch = epoch
         transactions.set_expire_options(expire, self._broker.node.peers.all_support)
         (result,) = await stream.run(coordinator_shard_of(producer_id), expire)
         transaction = result.transaction
         if not transaction.producer:
-            raise KafkaError(ErrorCode.invalid_producer_id_mapping)
+            await stream.finish_transaction(hanging_abort(expire))
+            return
         if transaction.decided:
             await stream.finish_transaction(transaction)
             is_aborted = transaction.decided == transactions.ABORT

@@ -6,6 +6,7 @@ import pytest
 from kio.index import load_request_schema
 from kio.schema.errors import ErrorCode
 
+from tenfold.client.stream.transactions import hanging_abort
 from tenfold.cluster.access.credential import Credential
 from tenfold.cluster.access.grants import parse_grant
 from tenfold.extensions.kafka.checks.kafka.protocol import build_message
@@ -14,10 +15,11 @@ from tenfold.extensions.kafka.protocols.kafka.access import refusal_of
 from tenfold.extensions.kafka.protocols.kafka.endpoint import build_apis
 from tenfold.extensions.kafka.protocols.kafka.messages import ApiKey
 from tenfold.node.engines.features import FEATURE_EXPIRED_OUTCOME
+from tenfold.node.engines.stream import keys
 from tenfold.node.faults.hook import RequestHook
 from tenfold.node.transport.peers import Peers
 from tenfold.proto.gen.stream_pb2 import StreamQuery
-from tests.extensions.kafka.protocols.kafka_world import SECOND, kafka_world
+from tests.extensions.kafka.protocols.kafka_world import SECOND, kafka_world, offsets
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.long]
 
@@ -109,6 +111,66 @@ async def test_an_abort_ends_the_whole_transaction_and_fences_its_producer():
         assert await kafka.error(ApiKey.WRITE_TXN_MARKERS, markers=[marker]) == ErrorCode.invalid_txn_state
 
 
+def lose_coordinator_of(kafka, producer):
+    """Delete what the coordinator knows about a producer, as a recovery without its shard does."""
+    view = kafka.broker.local_leader(b"a").state.view("stream")
+    view.delete(keys.TRANSACTION + producer["transactional_id"].encode())
+    view.delete(keys.TRANSACTIONAL_ID + keys.INT64.pack(producer["producer_id"]))
+
+
+@pytest.mark.parametrize("by_request", [False, True])
+async def test_a_transaction_that_its_coordinator_has_lost_is_aborted(by_request):
+    async with kafka_world() as kafka:
+        producer = await write_in_transaction(kafka, "a")
+        await kafka.call(ApiKey.END_TXN, **producer, committed=True)
+        assert not await kafka.error(ApiKey.ADD_OFFSETS_TO_TXN, **producer, group_id="g")
+        assert not await kafka.error(ApiKey.TXN_OFFSET_COMMIT, **producer, group_id="g", topics=offsets(1))
+        assert not await kafka.add_partition(producer) and not await kafka.produce_as(producer, sequence=1)
+        lose_coordinator_of(kafka, producer)
+        other = await write_in_transaction(kafka, "b")
+        if by_request:
+            assert not await kafka.error(ApiKey.WRITE_TXN_MARKERS, markers=[producer | {"topics": PARTITION}])
+        else:
+            await kafka.stream.sweep(1)
+            row = await kafka.committed(require_stable=True)
+            assert (row.error_code, row.committed_offset) == (ErrorCode.none, -1)
+        assert not await kafka.error(ApiKey.END_TXN, **other, committed=True)
+        assert [record.offset for record in await kafka.stream.read("in", 0, 0)] == [0, 3]
+        assert await kafka.error(ApiKey.END_TXN, **producer, committed=True) == ErrorCode.invalid_producer_id_mapping
+
+
+async def test_an_outdated_abort_of_a_hanging_transaction_has_no_effect():
+    async with kafka_world() as kafka:
+        producer = await write_in_transaction(kafka, "a")
+        (row,) = (await kafka.stream.ask(1, StreamQuery(kind=StreamQuery.LEFT))).rows
+        await kafka.call(ApiKey.END_TXN, **producer, committed=True)
+        assert not await kafka.add_partition(producer) and not await kafka.produce_as(producer, sequence=1)
+        await kafka.stream.finish_transaction(hanging_abort(row))
+        await kafka.call(ApiKey.END_TXN, **producer, committed=True)
+        assert len(await kafka.stream.read("in", 0, 0)) == 2
+
+
+async def test_a_credential_sees_only_the_transactions_and_topics_that_it_may_read():
+    async with kafka_world() as kafka:
+        for name in ("a1", "b1"):
+            await write_in_transaction(kafka, name)
+        for prefixes, topics in (["a"], []), (["a", "in"], ["in"]):
+            grants = [parse_grant(f"read:stream:{prefix}") for prefix in prefixes]
+            kafka.caller.credential = Credential("app", "secret", grants)
+            assert list(await states(kafka)) == ["a1"]
+            (row,) = (await kafka.call(ApiKey.DESCRIBE_TRANSACTIONS, transactional_ids=["a1"])).transaction_states
+            assert [topic.topic for topic in row.topics] == topics
+        error = await kafka.error(ApiKey.WRITE_TXN_MARKERS, markers=[{"topics": PARTITION}])
+        assert error == ErrorCode.cluster_authorization_failed
+
+
+async def test_invalid_names_get_kafkas_errors():
+    async with kafka_world() as kafka:
+        assert await kafka.error(ApiKey.DESCRIBE_TRANSACTIONS, transactional_ids=[""]) == ErrorCode.invalid_request
+        topics = [{"name": "no topic", "partition_indexes": [0]}]
+        assert await kafka.error(ApiKey.DESCRIBE_PRODUCERS, topics=topics) == ErrorCode.invalid_topic_exception
+
+
 @pytest.mark.parametrize(
     ("key", "fields", "too_little", "enough"),
     [
@@ -116,7 +178,7 @@ async def test_an_abort_ends_the_whole_transaction_and_fences_its_producer():
         (ApiKey.WRITE_TXN_MARKERS, {"markers": [{"topics": PARTITION}]}, "write:stream", "admin:stream"),
         (ApiKey.DESCRIBE_PRODUCERS, {"topics": PARTITION}, "read:stream:out", "read:stream:in"),
         (ApiKey.DESCRIBE_TRANSACTIONS, {"transactional_ids": ["a"]}, "read:stream:b", "read:stream:a"),
-        (ApiKey.LIST_TRANSACTIONS, {}, "read:stream:a", "read:stream"),
+        (ApiKey.LIST_TRANSACTIONS, {}, "read:kv", "read:stream:a"),
         (ApiKey.DESCRIBE_LOG_DIRS, {"topics": None}, "read:stream:in", "read:stream"),
     ],
 )
