@@ -71,6 +71,8 @@ ONLY_DEFAULTS: Document = {
     "2dsphereIndexVersion": 3,
 }
 """The options that are accepted at their defaults. An index of the kind to which one belongs may support more."""
+UNSUPPORTED_OPTIONS = ("bucketSize", "coarsestIndexedLevel", "finestIndexedLevel", "originalSpec")
+"""The other options that MongoDB knows. `ignoreUnknownIndexOptions` does not excuse them."""
 TEXT_DEFAULTS: Document = {
     "weights": {},
     "default_language": "english",
@@ -264,6 +266,14 @@ def parse_specification(request: Value, default_collation: Collation = SIMPLE) -
     if collation.specification != default_collation.specification:
         raise bad_value("the index on _id must have the collation of its collection")
     return specification | {"name": ID_INDEX_NAME}
+
+
+def without_ignored_options(request: Value, *, ignores_unknown: bool = False) -> Value:
+    """Return a requested index without `ns`, which MongoDB has ignored since 4.4, and optionally unknown options."""
+    if type(request) is not dict:
+        return request
+    known = (*OPTIONS, *ONLY_DEFAULTS, *UNSUPPORTED_OPTIONS)
+    return {name: value for name, value in request.items() if name != "ns" and (name in known or not ignores_unknown)}
 
 
 def needs_collection_options(request: Value) -> bool:

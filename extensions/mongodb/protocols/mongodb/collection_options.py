@@ -7,11 +7,13 @@ from dataclasses import replace
 
 from tenfold.extensions.mongodb.engine import pipeline
 from tenfold.extensions.mongodb.engine.alterations import DEFAULTS
+from tenfold.extensions.mongodb.engine.indexes import ID_INDEX, parse_specification, without_ignored_options
 from tenfold.extensions.mongodb.engine.language import values
 from tenfold.extensions.mongodb.engine.language.collations import active_collation
 from tenfold.extensions.mongodb.engine.language.errors import (
     ErrorCode,
     MongoError,
+    bad_value,
     non_default_fields,
     refuse_other_fields,
 )
@@ -51,6 +53,8 @@ async def create(command: Command) -> Document:
         del options["pipeline"]
     if collation := active_collation().specification:
         options["collation"] = collation
+    if command.document.get("idIndex") is not None:
+        _check_id_index(command.mapping("idIndex"), is_view="viewOn" in options)
     if special := non_default_fields(options, DEFAULTS):
         command.router.require_collection_options(f"the option '{special[0]}' of create")
     if "viewOn" in options:
@@ -58,6 +62,15 @@ async def create(command: Command) -> Document:
     listed = options if command.router.has_collection_options() else {}
     await command.router.run(command.namespace, MongoOp(kind=MongoOp.CREATE, options=values.encode(listed)))
     return {}
+
+
+def _check_id_index(request: Document, *, is_view: bool) -> None:
+    """Raise MongoError unless `idIndex`, which mongorestore sends, is the index that a collection gets anyway."""
+    if is_view:
+        raise MongoError(ErrorCode.INVALID_OPTIONS, "'idIndex' is not allowed with 'viewOn'")
+    specification = parse_specification(without_ignored_options(request), active_collation())
+    if specification["key"] != ID_INDEX.specification["key"]:
+        raise bad_value("the key of 'idIndex' must be {_id: 1}")
 
 
 async def modify(command: Command) -> Document:
@@ -109,6 +122,6 @@ async def _check_view(
 
 
 OPTION_COMMANDS: Mapping[str, Handler] = {
-    "create": Handler(create, (*OPTION_TYPES, "collation")),
+    "create": Handler(create, (*OPTION_TYPES, "collation", "idIndex")),
     "collMod": Handler(modify, (*OPTION_TYPES, "index")),
 }

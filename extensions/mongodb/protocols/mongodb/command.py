@@ -163,6 +163,9 @@ class Activity:
     started_at: float = field(default_factory=time.monotonic)
     open_connections: int = 0
     accepted_connections: int = 0
+    requests: int = 0
+    received_bytes: int = 0
+    sent_bytes: int = 0
     commands: Counter[str] = field(default_factory=Counter)
 
 

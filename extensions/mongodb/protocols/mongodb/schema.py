@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Iterable, Mapping
 
 from tenfold.cluster.access.grants import Right
 from tenfold.extensions.mongodb.engine import replacing
-from tenfold.extensions.mongodb.engine.indexes import needs_collection_options
+from tenfold.extensions.mongodb.engine.indexes import needs_collection_options, without_ignored_options
 from tenfold.extensions.mongodb.engine.language import values
 from tenfold.extensions.mongodb.engine.language.errors import ErrorCode, MongoError, bad_value, needs_upgrade
 from tenfold.extensions.mongodb.engine.language.filters import compile_filter
@@ -104,11 +104,13 @@ async def list_indexes(command: Command) -> Document:
 async def create_indexes(command: Command) -> Document:
     """Create indexes, repeating the operation until the shard reports that they are complete."""
     command.require("indexes")
-    if not command.array("indexes"):
+    ignores_unknown = command.flag("ignoreUnknownIndexOptions")
+    indexes = [without_ignored_options(index, ignores_unknown=ignores_unknown) for index in command.array("indexes")]
+    if not indexes:
         raise bad_value("createIndexes needs at least one index")
-    if not command.router.has_collection_options() and any(map(needs_collection_options, command.array("indexes"))):
+    if not command.router.has_collection_options() and any(map(needs_collection_options, indexes)):
         raise needs_upgrade("hidden indexes, variants of collations, and some operators of partial indexes")
-    op = MongoOp(kind=MongoOp.CREATE_INDEXES, indexes=values.encode({"indexes": command.array("indexes")}))
+    op = MongoOp(kind=MongoOp.CREATE_INDEXES, indexes=values.encode({"indexes": indexes}))
     first = last = await command.router.run(command.namespace, op)
     while last.unfinished:
         last = await command.router.run(command.namespace, op)
@@ -138,6 +140,7 @@ SCHEMA_COMMANDS: Mapping[str, Handler] = {
     ),
     "drop": Handler(drop),
     "listIndexes": Handler(list_indexes, ("cursor",)),
-    "createIndexes": Handler(create_indexes, ("indexes", "commitQuorum")),  # A majority has every step.
+    # Any `commitQuorum` is accepted, because a majority has every step.
+    "createIndexes": Handler(create_indexes, ("indexes", "commitQuorum", "ignoreUnknownIndexOptions")),
     "dropIndexes": Handler(drop_indexes, ("index",)),
 }

@@ -206,9 +206,14 @@ class Connection(StreamConnection):
         if opcode not in (wire.OP_MSG, wire.OP_QUERY) or not wire.HEADER.size < size <= size_max:
             return False
         payload = await self.reader.readexactly(size - wire.HEADER.size)
+        activity = self._server.activity
+        activity.requests += 1
+        activity.received_bytes += size
         reply = await self._reply_to(opcode, header, payload)
         if wire.expects_reply(opcode, payload) and not self.writer.is_closing():
-            self.writer.write(wire.encode_reply(opcode, request_id, reply))
+            encoded = wire.encode_reply(opcode, request_id, reply)
+            activity.sent_bytes += len(encoded)
+            self.writer.write(encoded)
         return not self.writer.is_closing()
 
     async def _reply_to(self, opcode: int, header: bytes, payload: bytes) -> Document:

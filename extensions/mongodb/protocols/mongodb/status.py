@@ -34,6 +34,11 @@ async def server_status(command: Command) -> Document:
             "available": integer(max(files_max - process.num_fds(), 0)),
             "totalCreated": activity.accepted_connections,
         },
+        "network": {
+            "bytesIn": Int64(activity.received_bytes),
+            "bytesOut": Int64(activity.sent_bytes),
+            "numRequests": Int64(activity.requests),
+        },
         "opcounters": counters | {"command": Int64(activity.commands.total() - sum(counters.values()))},
         "mem": {"bits": 64, "resident": memory.rss >> MIB_BITS, "virtual": memory.vms >> MIB_BITS, "supported": True},
         "metrics": {"cursor": {"open": {"total": Int64(command.cursors.open_count)}}},

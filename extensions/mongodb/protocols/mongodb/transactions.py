@@ -23,6 +23,7 @@ TRANSIENT_CODES = (
     ErrorCode.NO_SUCH_TRANSACTION,
     ErrorCode.SNAPSHOT_TOO_OLD,
     ErrorCode.SNAPSHOT_UNAVAILABLE,
+    ErrorCode.CURSOR_NOT_FOUND,  # The cursor's node has stopped. In MongoDB, that would end the transaction itself.
 )
 """After these errors a transaction has certainly not committed, and may succeed if it is run again."""
 UNAVAILABLE_CODES = (

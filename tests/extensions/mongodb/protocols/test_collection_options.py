@@ -71,7 +71,6 @@ def test_an_option_that_only_has_its_default_is_otherwise_refused_by_name(databa
         modify({}, remove=True),
         find(),
         aggregate(),
-        index({"a": 1}),
         alter(),
     )
     plain += ({"count": "c"}, {"listIndexes": "c"}, {"dbStats": 1}, {"collStats": "c"}, rename("c", "d"))
@@ -160,6 +159,8 @@ def test_the_server_status_counts_commands_and_cursors(database):
         0,
     ]
     assert after["metrics"]["cursor"]["open"]["total"] == before["metrics"]["cursor"]["open"]["total"] + 1
+    traffic = {name: after["network"][name] - before["network"][name] for name in after["network"]}
+    assert traffic["numRequests"] >= 3 and traffic["bytesIn"] > 200 and traffic["bytesOut"] > 200
     assert "mem" in before and "mem" not in after and after["connections"]["current"] >= 1
 
 

@@ -9,7 +9,7 @@ from functools import partial
 from types import SimpleNamespace
 
 import pytest
-from bson import Timestamp
+from bson import Int64, Timestamp
 from pymongo.errors import DuplicateKeyError, OperationFailure
 from pymongo.read_concern import ReadConcern
 
@@ -329,3 +329,19 @@ def test_only_the_cursor_of_a_change_stream_is_resumable(client, things, monkeyp
         monkeypatch.setattr(Cursors, "advance_own", fail)
         reply = send("getMore", cursor["id"], collection=things.name)
     assert (reply["codeName"], reply.get("errorLabels")) == ("HostUnreachable", labels)
+
+
+def test_a_transaction_whose_cursor_is_lost_runs_again(client, pair):
+    collection, _ = pair
+    attempts = []
+
+    def count(session):
+        attempts.append(collection.insert_many([{}, {}], session=session))
+        cursor = collection.find(batch_size=2, session=session)
+        if next(cursor) and len(attempts) == 1:
+            collection.database.command("killCursors", collection.name, cursors=[Int64(cursor.cursor_id)])
+        return 1 + len(list(cursor))
+
+    with client.start_session() as session:
+        assert session.with_transaction(count) == 3
+    assert len(attempts) == 2 and collection.count_documents({}) == 3

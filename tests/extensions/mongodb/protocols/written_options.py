@@ -425,7 +425,26 @@ AT_DEFAULTS = [
     rename("a", "d", dropTarget=False, stayTemp=False),
 ]
 
+# What mongorestore sends, and its faulty neighbours.
+ID_INDEX = {"key": {"_id": 1}, "name": "_id_", "ns": "test.c"}
+IGNORE_UNKNOWN = {"ignoreUnknownIndexOptions": True}
+RESTORE = [
+    create(idIndex=ID_INDEX | {"key": {"a": 1}}),
+    create(idIndex=ID_INDEX | {"collation": IGNORE_CASE}),
+    create(idIndex=ID_INDEX | {"sparse": True}),
+    create(idIndex=ID_INDEX, viewOn="d"),
+    create("d", idIndex=ID_INDEX, collation=IGNORE_CASE),
+    create(idIndex=ID_INDEX | {"collation": IGNORE_CASE}, collation=IGNORE_CASE),
+    index({"a": 1}, "a", ns="other.name"),
+    index({"b": 1}, "b", unique=True, safe=True) | IGNORE_UNKNOWN,
+    LIST_INDEXES,
+    *(create(name, idIndex=ID_INDEX | {"v": 2}) for name in ("e", "f")),
+    *(on(name, LIST_INDEXES) for name in ("d", "e", "f")),
+    LIST,
+]
+
 SCRIPTS = {
+    "restore": RESTORE,
     "default collation": DEFAULT_COLLATION,
     "validator forms": VALIDATOR_FORMS,
     "validator rules": VALIDATOR_RULES,
