@@ -1,9 +1,12 @@
 """Send the same commands to Tenfold and to a real Redis server."""
 
 import asyncio
-from contextlib import asynccontextmanager, closing
+import socket
+import subprocess
+import time
+from contextlib import asynccontextmanager, closing, contextmanager
 
-from tests.node.protocols.redis.redis_fuzz import RawClient, comparable
+from tests.node.protocols.redis.redis_fuzz import RawClient, as_in_redis_7_0, comparable
 
 
 class Pair:
@@ -34,6 +37,8 @@ class Pair:
             self._compare(args, our_reply, their_reply)
 
     def _compare(self, args, ours, expected):
+        if "XINFO" in args:
+            ours = as_in_redis_7_0(ours)
         assert comparable(args, ours) == comparable(args, expected), f"{args} after {self.history[-12:]}"
 
 
@@ -44,3 +49,26 @@ async def connected(world, redis_port, db, proto, node="n1"):
     ours = await RawClient.connect(world.port(node), [*hello, "AUTH", "default", world.secret], greeting)
     with closing(Pair(ours, await RawClient.connect(redis_port, hello, greeting))) as pair:
         yield pair
+
+
+@contextmanager
+def redis_server(directory, program="redis-server"):
+    """Run a real server, and yield its port."""
+    with socket.socket() as probe:
+        probe.bind(("127.0.0.1", 0))
+        port = probe.getsockname()[1]
+    options = ["--bind", "127.0.0.1", "--port", str(port), "--save", "", "--hz", "500"]
+    server = subprocess.Popen([program, *options], cwd=directory, stdout=subprocess.DEVNULL)
+    try:
+        while not _listens(port):
+            assert server.poll() is None, "redis-server did not start"
+            time.sleep(0.01)
+        yield port
+    finally:
+        server.kill()
+        server.wait()
+
+
+def _listens(port):
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0

@@ -218,9 +218,20 @@ def _without_times(args, reply):
     if args[0] == "XPENDING" and [element[0] for element in content] == ["$", "$", ":", ":"]:
         content[2] = "idle"
     for index, element in enumerate(content):
-        if element in [("$", b"idle"), ("$", b"radix-tree-keys"), ("$", b"radix-tree-nodes")]:
+        is_age = element == ("$", b"idle") or (element == ("$", b"inactive") and content[index + 1] != (":", b"-1"))
+        if is_age or element in [("$", b"radix-tree-keys"), ("$", b"radix-tree-nodes")]:
             content[index + 1] = "varies"
     return mark, content
+
+
+def as_in_redis_7_0(reply):
+    """Remove the fields that Redis 7.2 has added to XINFO. tests/compatibility/redis compares those with 7.4."""
+    mark, content = reply
+    if not isinstance(content, list):
+        return reply
+    added = [index for index, name in enumerate(content) if name in [("$", b"inactive"), ("$", b"active-time")]]
+    kept = [element for index, element in enumerate(content) if index not in added and index - 1 not in added]
+    return mark, [as_in_redis_7_0(element) for element in kept]
 
 
 def comparable(args, reply):
@@ -232,5 +243,5 @@ def comparable(args, reply):
     if args[0] not in UNORDERED or not isinstance(reply[1], list):
         return reply
     if args[0].endswith("SCAN"):
-        return reply[1][0], _sort(reply[1][1], pairs=args[0] in ("HSCAN", "ZSCAN"))
+        return reply[1][0], _sort(reply[1][1], pairs=args[0] in ("HSCAN", "ZSCAN") and "NOVALUES" not in args)
     return _sort(reply, pairs=args[0] == "HGETALL" or args[-1].startswith("WITH"))
