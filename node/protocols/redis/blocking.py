@@ -172,6 +172,10 @@ async def _read_streams(connection: Connection, args: list[bytes]) -> bytes | No
     request = parse_read(args)
     reply = PairMap()
     for key, after in zip(request.keys, request.ids, strict=True):
+        if after == b"+":
+            if newest := await connection.query(b"XREVRANGE", key, b"+", b"-", b"COUNT", b"1"):
+                reply.append((key, newest))
+            continue
         try:
             position = format_id(parse_read_position(after))
         except RedisError:
@@ -263,5 +267,6 @@ def _wait_for_entries_request(xread_args: list[bytes], keys: Iterable[bytes]) ->
     positions = dict(zip(read.keys, read.ids, strict=True))
     request = [b"_NEWS"]
     for key in keys:
-        request += (key, positions[key])
+        position = positions[key]
+        request += (key, b"0-0" if position == b"+" else position)  # With `+`, it waits only on an empty stream.
     return request

@@ -210,8 +210,8 @@ def CLIENT(connection: Connection, subcommand: bytes, *words: bytes) -> bytes | 
     """Inspect, name or disconnect clients, track the keys that they cache, or turn off their replies.
 
     Syntax: `CLIENT ID|GETNAME|SETNAME|SETINFO|INFO|LIST|KILL|NO-EVICT|NO-TOUCH|REPLY|TRACKING|CACHING|TRACKINGINFO|
-    GETREDIR [argument...]`. Lacks PAUSE, UNBLOCK and NO-TOUCH ON, the filters USER and MAXAGE of KILL, and NOLOOP of
-    TRACKING outside durable databases.
+    GETREDIR [argument...]`. Lacks PAUSE, UNPAUSE, UNBLOCK and NO-TOUCH ON, the filters USER and MAXAGE of KILL, and
+    NOLOOP of TRACKING outside durable databases.
     """
     match [subcommand.upper(), *words]:
         case [b"ID"]:

@@ -17,7 +17,14 @@ from tenfold.node.engines.cache.commands.arguments import Options, integer
 from tenfold.node.engines.cache.commands.glob import compile_glob
 from tenfold.node.engines.cache.commands.spec import Command, KeyRange
 from tenfold.node.engines.cache.commands.table import PUBLIC
-from tenfold.node.engines.cache.errors import RedisError, error, printable, syntax_error, wrong_arity
+from tenfold.node.engines.cache.errors import (
+    RedisError,
+    error,
+    printable,
+    syntax_error,
+    unknown_subcommand,
+    wrong_arity,
+)
 from tenfold.node.engines.cache.memory.events import normalize_flags
 from tenfold.node.engines.cache.resp import OK_REPLY, RESP2, RESP3, encode
 from tenfold.node.engines.cache.transactions.atomic import server_time
@@ -265,7 +272,9 @@ def COMMAND(connection: Connection, subcommand: bytes | None = None, *words: byt
         case [b"GETKEYS", name, *_] if name.upper() in PUBLIC:
             PUBLIC[name.upper()].check_arity(list(words))
             return encode(PUBLIC[name.upper()].keys(list(words)), RESP2)
-    raise error("unknown subcommand or wrong number of arguments for 'command' command")
+        case [b"LIST", option, *_] if option.upper() == b"FILTERBY":
+            raise error("COMMAND LIST FILTERBY is not supported")
+    raise unknown_subcommand("command", subcommand or b"")
 
 
 def _describe(command: Command) -> list[object]:

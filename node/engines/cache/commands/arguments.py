@@ -175,11 +175,12 @@ def multi_pop(numkeys: bytes, words: Sequence[bytes], *ends: bytes) -> MultiPop:
 
 
 class ScanOptions(NamedTuple):
-    """The options MATCH, COUNT and TYPE of the SCAN commands."""
+    """The options MATCH, COUNT, TYPE and NOVALUES of the SCAN commands."""
 
     glob: bytes = b"*"
     limit: int = 10
     type_name: bytes | None = None
+    omits_values: bool = False
 
     def matches(self, name: bytes) -> bool:
         """Return whether a key, field or member matches the MATCH pattern."""
@@ -195,8 +196,8 @@ def scan_cursor(text: bytes) -> int:
     return int(text) % CURSOR_LIMIT
 
 
-def scan_options(words: Sequence[bytes], *, with_type: bool = False) -> ScanOptions:
-    """Parse the options of a SCAN command. TYPE is accepted only if `with_type` is set, as it is for SCAN itself."""
+def scan_options(words: Sequence[bytes], *, with_type: bool = False, with_novalues: bool = False) -> ScanOptions:
+    """Parse the options of a SCAN command. Only SCAN itself accepts TYPE, and only HSCAN accepts NOVALUES."""
     parsed = ScanOptions()
     options = Options(words)
     while (name := options.next_name()) is not None:
@@ -208,6 +209,10 @@ def scan_options(words: Sequence[bytes], *, with_type: bool = False) -> ScanOpti
                 raise syntax_error()
         elif name == b"TYPE" and with_type:
             parsed = parsed._replace(type_name=options.value().lower())
+        elif name == b"NOVALUES":
+            if not with_novalues:
+                raise error("NOVALUES option can only be used in HSCAN")
+            parsed = parsed._replace(omits_values=True)
         else:
             raise syntax_error()
     return parsed

@@ -18,7 +18,7 @@ from msgspec import msgpack
 from tenfold.node.engines.cache.commands import own_payload, rdb
 from tenfold.node.engines.cache.commands.arguments import INT_MAX, INT_MIN, Options, integer
 from tenfold.node.engines.cache.commands.spec import ALL_KEYS, TWO_KEYS, KeyRange, command
-from tenfold.node.engines.cache.errors import RedisError, error, printable, syntax_error
+from tenfold.node.engines.cache.errors import RedisError, error, printable, syntax_error, wrong_arity
 from tenfold.node.engines.cache.memory.expiring_hash import ExpiringHash
 from tenfold.node.engines.cache.memory.keyspace import Keyspace
 from tenfold.node.engines.cache.memory.sizes import estimate_bytes
@@ -378,13 +378,15 @@ def _is_integer(text: bytes) -> bool:
 
 
 @command("MEMORY", keys=KeyRange(2, 2))
-def memory(space: Keyspace, subcommand: bytes, key: bytes, *words: bytes) -> int | None:
+def memory(space: Keyspace, subcommand: bytes, key: bytes | None = None, *words: bytes) -> int | None:
     """Estimate the bytes that a key takes.
 
     Syntax: `MEMORY USAGE key [SAMPLES count]`. Lacks all subcommands but USAGE.
     """
     if subcommand.upper() != b"USAGE":
         raise error(f"MEMORY {printable(subcommand)} is not supported; USAGE is")
+    if key is None:
+        raise wrong_arity("memory|usage")
     options = Options(words)
     while (name := options.next_name()) is not None:
         if name != b"SAMPLES" or integer(options.value()) < 0:  # SAMPLES is validated and then ignored.

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from tenfold.node.engines.cache.commands import long_double
-from tenfold.node.engines.cache.commands.arguments import add_integers, integer, scan_cursor
+from tenfold.node.engines.cache.commands.arguments import add_integers, integer, scan_cursor, scan_options
 from tenfold.node.engines.cache.commands.member_scan import scan_members
 from tenfold.node.engines.cache.commands.sampling import parse_sample, random_member, sample
 from tenfold.node.engines.cache.commands.spec import command
@@ -161,8 +161,10 @@ def hrandfield(space: Keyspace, key: bytes, *words: bytes) -> bytes | list[bytes
 
 @command("HSCAN")
 def hscan(space: Keyspace, key: bytes, cursor: bytes, *words: bytes) -> tuple[bytes, list[bytes]]:
-    """List matching fields with their values. Syntax: `HSCAN key cursor [MATCH pattern] [COUNT count]`."""
+    """List matching fields with their values. Syntax: `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`."""
     position = scan_cursor(cursor)
     fields = _hash_or_empty(space, key)
     next_cursor, page = scan_members(space, key, fields, position, words)
+    if page and scan_options(words, with_novalues=True).omits_values:
+        return next_cursor, page
     return next_cursor, [word for field in page for word in (field, fields[field])]

@@ -40,7 +40,7 @@ def scan_members(
     """Return the next cursor and the matching members of one page. As in Redis, a small container has only one."""
     if not members:  # As in Redis, the options are not validated if the key is missing.
         return b"0", []
-    options = scan_options(words)
+    options = scan_options(words, with_novalues=isinstance(members, dict) and not isinstance(members, SortedSet))
     listing_id, restarts, end = Cursor.from_number(cursor)
     index = space.member_index(key, members, continues_scan=cursor != 0)
     if index is None or (listing_id not in index.scanned and restarts == RESTARTS_MAX):

@@ -62,7 +62,7 @@ class Claim:
             if not self.just_id:
                 deliveries += 1
         opened.touch_consumer(self.consumer)
-        opened.assign(entry_id, self.consumer, self.delivered_ms, deliveries)
+        opened.hand_over(entry_id, self.consumer, self.delivered_ms, deliveries)
         return format_id(entry_id) if self.just_id else (format_id(entry_id), opened.stream[entry_id])
 
 

@@ -1,4 +1,4 @@
-"""XINFO, which describes a stream, its consumer groups and their consumers with the fields of Redis 7.0.
+"""XINFO, which describes a stream, its consumer groups and their consumers with the fields of Redis 7.4.
 
 An entry is pending if it was delivered to a consumer and is not acknowledged yet. In field names, Redis abbreviates the
 pending entries list as `pel`. In the command's docstring, "Lacks" introduces what only Redis supports.
@@ -14,7 +14,7 @@ from tenfold.node.engines.cache.commands.stream_groups import no_group_in_stream
 from tenfold.node.engines.cache.commands.streams import Entry, format_id
 from tenfold.node.engines.cache.errors import error, printable, wrong_arity
 from tenfold.node.engines.cache.memory.keyspace import Keyspace
-from tenfold.node.engines.cache.memory.stream import Consumer, Group, Stream, StreamId
+from tenfold.node.engines.cache.memory.stream import NEVER_ACTIVE, Consumer, Group, Stream, StreamId
 
 FULL_COUNT_DEFAULT = 10
 """How many entries, and pending entries of each group and consumer, XINFO STREAM FULL lists by default."""
@@ -115,12 +115,13 @@ def _describe_group(stream: Stream, group: Group) -> Description:
 
 
 def _describe_consumers(group: Group, now_ms: int) -> list[Description]:
-    """Return the reply of XINFO CONSUMERS: each consumer's name, pending count and idle time in milliseconds."""
+    """Return the reply of XINFO CONSUMERS: each consumer's name and pending count, and two ages in milliseconds."""
     return [
         {
             b"name": name,
             b"pending": len(group.pending_ids_of(name)),
             b"idle": max(0, now_ms - consumer.seen_ms),
+            b"inactive": -1 if consumer.active_ms == NEVER_ACTIVE else max(0, now_ms - consumer.last_active_ms),
         }
         for name, consumer in sorted(group.consumers.items())
     ]
@@ -156,6 +157,7 @@ def _describe_consumer_fully(group: Group, consumer: Consumer, limit: int | None
     return {
         b"name": consumer.name,
         b"seen-time": consumer.seen_ms,
+        b"active-time": consumer.last_active_ms,
         b"pel-count": len(ids),
         b"pending": [[format_id(entry.entry_id), entry.delivered_ms, entry.deliveries] for entry in pending],
     }

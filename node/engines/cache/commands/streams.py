@@ -375,7 +375,7 @@ class ReadRequest(NamedTuple):
 
     keys: Sequence[bytes] = ()
     ids: Sequence[bytes] = ()
-    """For each key, the id after which to read. It is not parsed yet, and may be `$` or `>`."""
+    """For each key, the id after which to read. It is not parsed yet, and may be `$`, `+` or `>`."""
     limit: int | None = None
     """The most entries to return from each stream, or None for no limit."""
     timeout_s: float | None = None
@@ -442,7 +442,7 @@ def read_timeout(args: list[bytes]) -> float | None:
 
 
 def parse_read_position(text: bytes) -> StreamId:
-    """Parse an id of XREAD other than `$`."""
+    """Parse an id of XREAD other than `$` and `+`."""
     if text == b">":
         raise error("The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.")
     return parse_id(text)
@@ -453,7 +453,7 @@ def xread(space: Keyspace, first: bytes, second: bytes, third: bytes, *more: byt
     """Return the entries of each stream that come after an id, or wait for some with BLOCK.
 
     Syntax: `XREAD [COUNT count] [BLOCK milliseconds] STREAMS key... id...`. The id `$` stands for the newest entry at
-    the time of the call. Lacks the id `+`.
+    the time of the call, and `+` returns only the newest entry.
     """
     request = parse_read((b"XREAD", first, second, third, *more))
     reply = PairMap()
@@ -462,6 +462,7 @@ def xread(space: Keyspace, first: bytes, second: bytes, third: bytes, *more: byt
         # No entry is newer than `$` yet. Before a read blocks, `protocols/redis/blocking.py` replaces `$` with an id.
         if after == b"$":
             continue
-        if ids := ids_after(stream.ids, parse_read_position(after), request.limit):
+        ids = stream.ids[-1:] if after == b"+" else ids_after(stream.ids, parse_read_position(after), request.limit)
+        if ids:
             reply.append((key, [(format_id(entry_id), stream[entry_id]) for entry_id in ids]))
     return reply or NULL_ARRAY

@@ -35,12 +35,21 @@ class GroupRecord(msgspec.Struct, array_like=True, tag="group"):
     entries_read: int | None
 
 
+NEVER_ACTIVE = -1
+
+
 class Consumer(msgspec.Struct, array_like=True, tag="consumer"):
-    """A member of a group, and when it last read or claimed."""
+    """A member of a group, and when it last tried to read or claim."""
 
     group: bytes
     name: bytes
     seen_ms: int
+    active_ms: int | None = None
+    """When it last got an entry, or `NEVER_ACTIVE`. Releases up to 0.11.0 neither store nor read it."""
+
+    @property
+    def last_active_ms(self) -> int:
+        return self.seen_ms if self.active_ms is None else self.active_ms
 
 
 class PendingEntry(msgspec.Struct, array_like=True, tag="pending"):

@@ -26,6 +26,14 @@ INT_MAX = (1 << 63) - 1
         ("SET k v EX 2147483647; TTL k", ":2147483647"),
         ("INCRBYFLOAT k 0.00002", "$7 0.00002"),
         ("INCRBYFLOAT k 0.1; INCRBYFLOAT k 0.2", "$3 0.3"),
+        ("HSET k f v; HSCAN k 0 NOVALUES MATCH f", "*2 $1 0 *1 $1 f"),
+        ("ZADD k 1 m; ZSCAN k 0 NOVALUES", "-ERR NOVALUES option can only be used in HSCAN"),
+        ("XADD k 1 a b; XADD k 2 c d; XREAD COUNT 5 STREAMS k +", "*1 *2 $1 k *1 *2 $3 2-0 *2 $1 c $1 d"),
+        (
+            "XGROUP CREATE k g $ MKSTREAM; XGROUP CREATECONSUMER k g c; XINFO CONSUMERS k g",
+            "*1 *8 $4 name $1 c $7 pending :0 $4 idle :0 $8 inactive :-1",
+        ),
+        ("MEMORY DOCTOR", "-ERR MEMORY DOCTOR is not supported; USAGE is"),
         ("XADD k 9000-0 a b; XDEL k 9000-0; XADD k * a b", "$6 9000-1"),
         ("XADD k 1 a b; XADD k 2 a b; XADD k 3 a b; XTRIM k MAXLEN ~ 0 LIMIT 2", ":2"),
         (

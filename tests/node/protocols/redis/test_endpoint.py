@@ -154,6 +154,7 @@ async def test_blocked_clients_are_woken_at_once():
         other = world.client("n2")
         first = await client.xadd("results", {"a": 1})
         waiting = asyncio.ensure_future(client.xread({"results": first, "none": 0}, block=20_000))
+        newest = asyncio.ensure_future(world.client().xread({"later": "+"}, block=20_000))
         popping = asyncio.ensure_future(world.client("n3").bzmpop(20, 2, ["none", "scores"], min=True))
         assert not await client.xread({"results": first}) and not await client.exists("scores")  # both have begun
         async with asyncio.timeout(2):
@@ -161,6 +162,8 @@ async def test_blocked_clients_are_woken_at_once():
             await other.zadd("scores", {"one": 1})
             assert await waiting == [[b"results", [(second, {b"b": b"2"})]]]
             assert await popping == [b"scores", [[b"one", b"1"]]]
+            third = await other.xadd("later", {"c": 3})
+            assert await newest == [[b"later", [(third, {b"c": b"3"})]]]
 
 
 async def test_a_blocked_client_ignores_a_value_of_another_type():
