@@ -6,14 +6,23 @@
 
 COMPATIBILITY := build/compatibility
 CONDA_TOOLS := $(CURDIR)/$(COMPATIBILITY)/tools
-$(CONDA_TOOLS)/.ready:
-	@echo "setup: MinIO, OpenTofu and its AWS provider"
-	@micromamba create --quiet --yes --prefix $(@D) --channel conda-forge minio-server opentofu terraform-provider-aws
+$(CONDA_TOOLS)/.ready: tests/third_party.mk
+	@echo "setup: MinIO, s5cmd, MongoDB's database tools, Redis 7.4, OpenTofu and its AWS provider"
+	@micromamba create --quiet --yes --prefix $(@D) --channel conda-forge minio-server s5cmd mongo-tools redis-server=7.4 opentofu terraform-provider-aws
+	@touch $@
+
+# Quix Streams pins an older confluent-kafka than the other tests use.
+$(COMPATIBILITY)/quix/.ready: tests/compatibility/kafka/quix-requirements.txt
+	@echo "setup: Quix Streams"
+	@$(PYTHON) -m venv --clear $(@D)
+	@$(@D)/bin/pip --disable-pip-version-check install --quiet --no-compile -r $<
 	@touch $@
 
 test-compatibility: export PATH := $(PATH):$(CONDA_TOOLS)/bin
 test-compatibility: export TERRAFORM_PROVIDER_MIRROR ?= $(CONDA_TOOLS)/plugins
-test-compatibility: node-tools postgis $(CONDA_TOOLS)/.ready ## run the quick starts of third-party libraries and tools across a node kill (needs npm and micromamba)
+test-compatibility: export REPORTED_REDIS_SERVER := $(CONDA_TOOLS)/bin/redis-server
+test-compatibility: export QUIX_PYTHON := $(CURDIR)/$(COMPATIBILITY)/quix/bin/python
+test-compatibility: node-tools postgis $(CONDA_TOOLS)/.ready $(COMPATIBILITY)/quix/.ready ## run the quick starts of third-party libraries and tools across a node kill (needs npm and micromamba)
 	@$(MAKE) VENV=$(COMPATIBILITY)/venv $(COMPATIBILITY)/venv/.ready
 	@for version in 3.9 3.11 3.13; do .ci/programs python $$version >/dev/null; done
 	@echo "setup: the libraries of tests/compatibility"

@@ -24,6 +24,14 @@ async def started(command, variables, **options):
             await process.wait()
 
 
+async def output_of(cluster, *command):
+    """Run a command with the cluster's variables, and return its output. It must succeed."""
+    async with asyncio.timeout(TIMEOUT_S), started(command, cluster.env()) as process:
+        output, _ = await process.communicate(b"")
+        assert process.returncode == 0, command
+        return output.decode()
+
+
 async def kill_leader(cluster):
     """Kill the leader of the first data shard, once it has one."""
     while 1 not in (leaders := await cluster.leaders()):

@@ -1,4 +1,4 @@
-"""django-storages serves public and private files, and continues when the leader of the bucket's shard dies."""
+"""django-storages and deltalake work with the cluster's variables, and continue when the bucket's leader dies."""
 
 import sys
 from pathlib import Path
@@ -11,6 +11,7 @@ from tests.compatibility.across_kill import run_across_kill
 pytestmark = pytest.mark.compatibility
 
 
-async def test_public_media_files_outlast_the_leader():
+@pytest.mark.parametrize("program", ["django_media.py", "delta_table.py"])
+async def test_a_library_outlasts_the_leader(program):
     async with LocalCluster(nodes=3, shards=1, protocols=["s3"]) as cluster:
-        await run_across_kill(cluster, [sys.executable, Path(__file__).parent / "django_media.py"])
+        await run_across_kill(cluster, [sys.executable, Path(__file__).parent / program])
