@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from confluent_kafka.admin import AdminClient
 
+from tenfold import Client
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tests.compatibility.across_kill import TIMEOUT_S, started
 
@@ -36,7 +37,10 @@ def coordinator_of(cluster, group):
 
 async def test_a_stateful_application_outlasts_its_coordinator(tmp_path):
     command = [os.environ["QUIX_PYTHON"], Path(__file__).with_name("quix_totals.py")]
-    async with LocalCluster(nodes=3, protocols=["kafka"]) as cluster, cluster.client() as client:
+    async with (
+        LocalCluster(nodes=3, protocols=["kafka"]) as cluster,
+        Client.from_directory(cluster.directory) as client,
+    ):
         for topic in ("orders", "totals"):
             await client.stream.create(topic, partitions=PARTITIONS)
         async with asyncio.timeout(TIMEOUT_S), started(command, cluster.env(), cwd=tmp_path) as worker:

@@ -26,19 +26,13 @@ def fill(shop):
     shop.create_collection("first", viewOn="orders", pipeline=[{"$match": {"number": {"$lt": 3}}}])
 
 
-def without_version(fields):
-    """Leave out the version of a collation, which is that of the server's ICU."""
-    return fields | {"collation": dict(fields.get("collation", {})) | {"version": None}}
-
-
 def contents(database):
     """Return the options, indexes and documents of each collection and view."""
     described = {}
     for entry in database.list_collections(filter={"name": {"$ne": "system.views"}}):
         collection = database[entry["name"]]
         indexes = {} if entry["type"] == "view" else collection.index_information()
-        indexes = {name: without_version(index) for name, index in indexes.items()}
-        described[collection.name] = (without_version(entry["options"]), indexes, list(collection.find().sort("_id")))
+        described[collection.name] = (entry["options"], indexes, list(collection.find().sort("_id")))
     return described
 
 

@@ -32,7 +32,7 @@ ATTRIBUTES: Mapping[str, tuple[str, Mapping[Value, str]]] = {
 }
 """For each option, ICU's names of the attribute and of its values."""
 MONGODB_ICU_VERSION = "57.1"
-"""MongoDB lists this with every collation, and tools that copy an index send it back."""
+"""MongoDB lists this with every collation, and refuses any other. Tools that copy an index send it back."""
 
 
 class Collation(NamedTuple):

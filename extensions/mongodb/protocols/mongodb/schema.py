@@ -12,6 +12,7 @@ from tenfold.cluster.access.grants import Right
 from tenfold.extensions.mongodb.engine import replacing
 from tenfold.extensions.mongodb.engine.indexes import needs_collection_options, without_ignored_options
 from tenfold.extensions.mongodb.engine.language import values
+from tenfold.extensions.mongodb.engine.language.collations import MONGODB_ICU_VERSION
 from tenfold.extensions.mongodb.engine.language.errors import ErrorCode, MongoError, bad_value, needs_upgrade
 from tenfold.extensions.mongodb.engine.language.filters import compile_filter
 from tenfold.extensions.mongodb.engine.language.values import Document
@@ -31,10 +32,19 @@ async def _matching(command: Command, entries: Iterable[Document]) -> AsyncItera
             yield entry
 
 
+def _with_mongodb_collations(entry: Document) -> Document:
+    """Return a listed collection or index with MongoDB's version of collations, so that mongod restores its dump."""
+    listed = entry | {name: _with_mongodb_collations(entry[name]) for name in ("options", "idIndex") if name in entry}
+    if "collation" in entry:
+        listed["collation"] = entry["collation"] | {"version": MONGODB_ICU_VERSION}
+    return listed
+
+
 async def _cursor_over(
     command: Command, namespace: str, entries: Iterable[Document], shown: tuple[str, ...] | None = None
 ) -> Document:
     """Return the reply that opens a cursor over the entries that pass the command's filter, with the fields `shown`."""
+    entries = map(_with_mongodb_collations, entries)
     encoded = (
         values.encode({name: entry[name] for name in shown or entry}) async for entry in _matching(command, entries)
     )

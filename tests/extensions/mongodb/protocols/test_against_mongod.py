@@ -97,11 +97,11 @@ def summarize(database, command):
 
 
 def comparable_listing(value):
-    """Return a part of a listing with its options sorted, and without the version of ICU and the value of a UUID."""
+    """Return a part of a listing with its options sorted, and without the value of a UUID."""
     if not isinstance(value, dict):
         return value
     parts = {name: part if name == "key" else comparable_listing(part) for name, part in sorted(value.items())}
-    return {name: part.subtype if name == "uuid" else part for name, part in parts.items() if name != "version"}
+    return {name: part.subtype if name == "uuid" else part for name, part in parts.items()}
 
 
 @pytest.fixture
