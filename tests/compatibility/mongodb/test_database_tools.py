@@ -31,7 +31,8 @@ def contents(database):
     described = {}
     for entry in database.list_collections(filter={"name": {"$ne": "system.views"}}):
         collection = database[entry["name"]]
-        indexes = {} if entry["type"] == "view" else collection.index_information()
+        listing = [] if entry["type"] == "view" else collection.list_indexes()
+        indexes = {index["name"]: index.to_dict() for index in listing}
         described[collection.name] = (entry["options"], indexes, list(collection.find().sort("_id")))
     return described
 
