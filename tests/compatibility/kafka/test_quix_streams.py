@@ -11,6 +11,7 @@ from confluent_kafka.admin import AdminClient
 from tenfold import Client
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tests.compatibility.across_kill import TIMEOUT_S, started
+from tests.waiting import until
 
 pytestmark = pytest.mark.compatibility
 PARTITIONS = 6
@@ -21,11 +22,13 @@ async def order_and_check(client, worker, rounds):
     """Send an order of each customer, and wait until the committed totals count each of `rounds` orders once."""
     for customer in CUSTOMERS:
         await client.stream.produce("orders", json.dumps({"amount": 1}), key=customer)
-    records = []
-    while len(records) < rounds * len(CUSTOMERS):
+
+    async def all_results():
         assert worker.returncode is None
-        await asyncio.sleep(0.2)
-        records = [record for index in range(PARTITIONS) for record in await client.stream.read("totals", index, 0)]
+        results = [record for index in range(PARTITIONS) for record in await client.stream.read("totals", index, 0)]
+        return len(results) >= rounds * len(CUSTOMERS) and results
+
+    records = await until(all_results)
     totals = sorted((record.key.decode(), json.loads(record.value)["total"]) for record in records)
     assert totals == sorted((customer, total + 1) for customer in CUSTOMERS for total in range(rounds))
 
