@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from tenfold.chaos.base.comparison import Preference, Scale
 from tenfold.chaos.base.report.markup import format_duration
+from tenfold.chaos.selftest.checkers.confidence import was_abandoned
 from tenfold.chaos.selftest.checkers.outages import GIVEN_UP, completed_requests, waits_on_purpose, was_answered
 from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.checkers.stability import CAMPAIGN, LED
@@ -71,7 +72,7 @@ def measure(history: History, check: CheckResult) -> dict[str, float]:
         "acknowledged_lost": result.acknowledged_lost if result.acknowledged > result.acknowledged_unverified else None,
         "max_unavailable_ms": None if history.program else result.max_unavailable_ms,
         "failed": sum(map(_has_failed, history.operations)),
-        "unknown": result.unknown,
+        "unknown": sum(request.type == "info" and not was_abandoned(request) for request in history.operations),
         **_measure_latencies(history, check),
         "elections": _count_elections(history),
         "lock_wait_ms": max(lock_waits_ms, default=None),

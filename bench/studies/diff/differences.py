@@ -1,4 +1,4 @@
-"""Pair the points of two runs, A and B, and decide which differences exceed the noise.
+"""Decide which differences between two runs of a benchmark, A and B, exceed the noise.
 
 `chaos/base/comparison.py` has the rule. A report has hundreds of points, and some have a narrow range by chance. So the
 typical range of a metric is the median over all its points, in the noisier run.
@@ -7,21 +7,18 @@ typical range of a metric is the median over all its points, in the noisier run.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from statistics import median
 from typing import NamedTuple
 
 from tenfold.bench.harness.folders import Run
 from tenfold.bench.harness.host import BUSY_SHARE
-from tenfold.bench.harness.points import FAILURES, Document, Point, Settings
+from tenfold.bench.harness.points import FAILURES, Document, Point
 from tenfold.bench.studies.diff.metrics import find_preference, list_results
+from tenfold.bench.studies.diff.pairs import DELAYS, pair_points, without
 from tenfold.chaos.base.comparison import Comparison, Estimate, Scale, compare
-from tenfold.cluster.grouping import group_by_key
 
-DELAYS = ("rtt_ms", "far_rtt_ms", "fsync_ms")
-OFFERED_RATES = ("offered_per_s", "rate_per_s")
-"""A benchmark chooses these itself. Figures at different rates say nothing about a setting."""
 LOAD_RATIO_MAX = 2.0
 REPORTED_OPTIONS = ("rounds", "seconds_per_cell", "only", "kills", "seed", "seconds", "replicas", "keys")
 """Fields that show some options of a report that has no `options`."""
@@ -50,7 +47,7 @@ def compare_runs(a: Run, b: Run) -> Diff:
     warnings = [*_warn_of_failures(a, b), *_warn_of_hosts(a, b), *_warn_of_options(a, b)]
     a, b = _borrow_labels(a, b), _borrow_labels(b, a)
     points_a, points_b = list_results(a), list_results(b)
-    pairs = _pair_points(points_a, points_b)
+    pairs = pair_points(points_a, points_b)
     ranges_a, ranges_b = _typical_ranges(points_a), _typical_ranges(points_b)
     differences = []
     for point_a, point_b in pairs:
@@ -58,8 +55,8 @@ def compare_runs(a: Run, b: Run) -> Diff:
         scale = Scale(find_preference(point_b, b), typical_ratio=typical_ratio)
         comparison = compare(Estimate(point_a.value, point_a.spread), Estimate(point_b.value, point_b.spread), scale)
         differences.append(Difference(point_a, point_b, comparison))
-    only_a = _without(points_a, (point for point, _ in pairs))
-    only_b = _without(points_b, (point for _, point in pairs))
+    only_a = without(points_a, (point for point, _ in pairs))
+    only_b = without(points_b, (point for _, point in pairs))
     return Diff(a, b, differences, only_a, only_b, warnings)
 
 
@@ -78,77 +75,11 @@ def describe_outcome(comparison: Comparison) -> Document:
     return {"verdict": comparison.change, "exceeds_noise": comparison.is_apart, "rating": comparison.rating}
 
 
-# -- pairs -------------------------------------------------------------------------------------------------------------
-
-
 def _borrow_labels(run: Run, other: Run) -> Run:
     """Give the targets of a run of 0.8.0 or earlier, which have only names, the labels of the other run."""
     labels = {point.key: point.label for point in other.points}
     points = [replace(point, label=point.label or labels.get(point.key, "")) for point in run.points]
     return run._replace(points=points)
-
-
-def _pair_points(a: Sequence[Point], b: Sequence[Point]) -> list[tuple[Point, Point]]:
-    """Pair equal settings, and then changed ones.
-
-    A delay that only one run injected is paired with the other's own delay, or with none.
-    """
-    b_by_key = {point.key: point for point in b}
-    pairs = [(point, b_by_key[point.key]) for point in a if point.key in b_by_key]
-    unpaired_a, unpaired_b = _without(a, b), _without(b, a)
-    for point in unpaired_a:
-        partner = next((other for other in unpaired_b if _shape(other) == _shape(point)), None)
-        if partner is not None:
-            unpaired_b.remove(partner)
-        if partner := partner or _find_undelayed(point, b):
-            pairs.append((point, partner))
-    for point in unpaired_b:
-        if partner := _find_undelayed(point, a):
-            pairs.append((partner, point))
-    paired_a, paired_b = {point.key for point, _ in pairs}, {point.key for _, point in pairs}
-    across = _pair_across_changes(a, b)
-    return pairs + [pair for pair in across if pair[0].key not in paired_a or pair[1].key not in paired_b]
-
-
-def _pair_across_changes(a: Sequence[Point], b: Sequence[Point]) -> Iterator[tuple[Point, Point]]:
-    """Pair the points that differ only in changed settings, such as 3 replicas in A and 5 in B."""
-    measurements_b = group_by_key(((point.name, point.metric), point) for point in b)
-    for measurement, points_a in group_by_key(((point.name, point.metric), point) for point in a).items():
-        points_b = measurements_b.get(measurement, [])
-        if changed := _find_changed_settings(points_a, points_b):
-            partners = group_by_key((_other_settings(point, changed), point) for point in points_b)
-            for point in points_a:
-                yield from ((point, partner) for partner in partners.get(_other_settings(point, changed), ()))
-
-
-def _find_changed_settings(a: Sequence[Point], b: Sequence[Point]) -> set[str]:
-    """Return the settings of which one run has a single value, and the other only different ones."""
-    changed = set()
-    for name in {name for point in (*a, *b) for name, _ in point.settings}.difference(OFFERED_RATES):
-        values_a, values_b = ({dict(point.settings).get(name) for point in points} for points in (a, b))
-        if values_a.isdisjoint(values_b) and 1 in (len(values_a), len(values_b)):
-            changed.add(name)
-    return changed
-
-
-def _other_settings(point: Point, changed: Collection[str]) -> Settings:
-    return tuple((name, value) for name, value in point.settings if name not in changed)
-
-
-def _without(points: Sequence[Point], others: Iterable[Point]) -> list[Point]:
-    keys = {point.key for point in others}
-    return [point for point in points if point.key not in keys]
-
-
-def _shape(point: Point) -> object:
-    """Return a point's key with the kinds of its delays, but without their lengths."""
-    settings = [(name, bool(value) if name in DELAYS else value) for name, value in point.settings]
-    return point.name, settings, point.metric
-
-
-def _find_undelayed(point: Point, others: Sequence[Point]) -> Point | None:
-    settings = tuple((name, 0 if name in DELAYS else value) for name, value in point.settings)
-    return next((other for other in others if other.key == (point.name, settings, point.metric)), None)
 
 
 # -- warnings ----------------------------------------------------------------------------------------------------------

@@ -112,11 +112,12 @@ def summarize(diff: Diff) -> str:
 
 
 def render_text(diff: Diff, page_path: Path) -> str:
-    """Return the warnings, the summary and the largest differences."""
+    """Return the warnings, the summary, and the largest differences, or all if they are few."""
     clear, unknown, _ = _group(diff)
     has_rounds = any(row.a.spread and row.b.spread for row in diff.differences)
     notable = [row for row in unknown if not has_rounds or row.comparison.is_notable]
-    rows = [_format_row(row) for row in (*clear[:TERMINAL_ROWS_MAX], *notable[:TERMINAL_ROWS_MAX])]
+    shown = [*clear[:TERMINAL_ROWS_MAX], *notable[:TERMINAL_ROWS_MAX]]
+    rows = list(map(_format_row, diff.differences if len(diff.differences) <= TERMINAL_ROWS_MAX else shown))
     blocks = [
         f"A: {diff.a.path}\nB: {diff.b.path}",
         "\n".join(f"Warning: {warning}" for warning in diff.warnings),

@@ -53,7 +53,7 @@ def describe_overload(history: History, unknown: Sequence[Operation], operations
     unexplained = sum(
         not excuses.has_node_fault(Effect.DISRUPTS, call.invoked_ns, call.completed_ns or call.invoked_ns)
         for call in unknown
-        if not _was_abandoned(call)
+        if not was_abandoned(call)
     )
     if unexplained > UNKNOWN_SHARE_MAX * total:
         yield (
@@ -62,6 +62,6 @@ def describe_overload(history: History, unknown: Sequence[Operation], operations
         )
 
 
-def _was_abandoned(call: Operation) -> bool:
+def was_abandoned(call: Operation) -> bool:
     """A caller that gives up on purpose does so long before any deadline."""
     return call.error == Code.UNKNOWN_OUTCOME.name and call.done_ns - call.invoked_ns < SECOND_NS

@@ -194,6 +194,15 @@ def test_replicas_are_paired_only_at_equal_rates(keep, diff):
     assert "Nothing can be compared" in diff(load(3, [800]), load(5, [700]))
 
 
+@pytest.mark.parametrize(("rates", "paired"), [([125, 250], ["100 → 125 offered a second"]), ([300, 600], [])])
+def test_of_different_rates_only_the_latencies_at_the_lowest_are_paired(keep, diff, rates, paired):
+    def load(rates):
+        rows = [{"offered_per_s": rate, "served_per_s": rate, "p50_ms": 1} for rate in rates]
+        return keep("load", {"points": Rows((), ("offered_per_s",), ("served_per_s", "p50_ms"))}, points=rows)
+
+    assert list(ratings(diff(load([100, 200]), load(rates), "--json"))) == [(name, "p50_ms") for name in paired]
+
+
 def test_options_that_a_report_repeats_give_no_headline(keep, diff):
     text = diff(keep("x", kills=0, pause_ms=1), keep("x", kills=0, partition_ms=1))
     assert "Nothing can be compared" in text and "exceeds the noise" not in text
