@@ -16,6 +16,7 @@ from typing import NamedTuple
 from tenfold.chaos.base.comparison import Preference, Scale
 from tenfold.chaos.base.report.markup import format_duration
 from tenfold.chaos.selftest.checkers.confidence import was_abandoned
+from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
 from tenfold.chaos.selftest.checkers.outages import GIVEN_UP, completed_requests, waits_on_purpose, was_answered
 from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.checkers.stability import CAMPAIGN, LED
@@ -80,6 +81,11 @@ def measure(history: History, check: CheckResult) -> dict[str, float]:
     return {name: value for name, value in figures.items() if value is not None}
 
 
+def main_faults(history: History, check: CheckResult) -> Sequence[FaultPeriod]:
+    """Leave out the faults of clients, unless there are no others, or the clients are what a workload file tests."""
+    return check.faults if history.program else of_nodes(check.faults) or check.faults
+
+
 def _has_failed(request: Operation) -> bool:
     """Return False for what a workload provokes, such as the refusal of a lock that is held."""
     return request.type == "fail" and not was_answered(request) and request.error not in GIVEN_UP
@@ -107,8 +113,8 @@ def _measure_latencies(history: History, check: CheckResult) -> dict[str, float]
     if not requests:
         return {}
     load_start_ns = min(request.invoked_ns for request in requests)
-    all_faults = check.faults if history.program else of_nodes(check.faults) or check.faults
-    faults = [fault for fault in all_faults if fault.end_ns > load_start_ns]  # Some hit the idle cluster first.
+    # Some faults hit the idle cluster, before any request.
+    faults = [fault for fault in main_faults(history, check) if fault.end_ns > load_start_ns]
     first_fault_ns = min((fault.start_ns for fault in faults), default=history.end_ns)
     periods = {
         "before": [request for request in requests if request.done_ns <= first_fault_ns],

@@ -153,7 +153,11 @@ def write_page(path: Path, results: Results) -> None:
     sections = [
         _figures_section(results),
         section("Requests per second", introduction, _stack(page, results, lambda charts: charts.throughput)),
-        section("Latency", introduction, _stack(page, results, lambda charts: charts.latency, is_latency=True)),
+        section(
+            "Latency in the slowest shard",
+            introduction,
+            _stack(page, results, lambda charts: charts.latency, is_latency=True),
+        ),
         _runs_section(path.parent, results.variants),
     ]
     page.write(path, heading, sections)

@@ -28,7 +28,7 @@ from tenfold.chaos.selftest.report.experiment_page import repeat_command
 from tenfold.chaos.selftest.report.operation_series import client_series
 from tenfold.chaos.selftest.verdict import check_history
 from tenfold.chaos.selftest.workloads.registry import shown_workload_name
-from tenfold.chaos.variants.figures import measure
+from tenfold.chaos.variants.figures import main_faults, measure
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.renamed import standard_fault_name
 
@@ -132,7 +132,10 @@ def _draw(history: History, check: CheckResult) -> Charts:
         return msgspec.structs.replace(series, points=points)
 
     throughput, latency, _ = client_series(history)
-    faults = [Span(fault.start_ns / 1e9 - zero_s, fault.end_ns / 1e9 - zero_s, fault.label) for fault in check.faults]
+    faults = [
+        Span(fault.start_ns / 1e9 - zero_s, fault.end_ns / 1e9 - zero_s, fault.label)
+        for fault in main_faults(history, check)
+    ]
     return Charts(list(map(shift, throughput)), list(map(shift, latency)), faults, end_s - zero_s)
 
 
