@@ -172,10 +172,7 @@ def _create_outage(group: Sequence[_Finding], circumstances: _Circumstances) -> 
     if cause is OutageCause.UNEXPLAINED:
         description = f"{_name_requests(stalls, shards)} got no answer for {length}; {circumstances.describe(stalls)}"
     else:
-        description = _describe(cause, _name_shards(shards), length, obstacles)
-        recovery_ns = longest.interval.end_ns - _span(group[0].obstacles).end_ns
-        if recovery_ns >= SECOND_NS:
-            description += f"; the last {format_duration(recovery_ns / SECOND_NS)} of that were the recovery"
+        description = _describe_with_recovery(group[0], _name_shards(shards), length, obstacles)
     return Outage(
         start_s=round(shown_s(longest.interval.start_ns), 3),
         duration_s=round(longest.length_ns / SECOND_NS, 4),
@@ -189,6 +186,18 @@ def _create_outage(group: Sequence[_Finding], circumstances: _Circumstances) -> 
 def _is_much_shorter(shard: int, group: Sequence[_Finding]) -> bool:
     longest_ns = max((finding.stall.length_ns for finding in group if finding.stall.shard == shard), default=0)
     return longest_ns < EXPLAINED_SHARE_MIN * group[0].stall.length_ns
+
+
+def _describe_with_recovery(longest: _Finding, shards: str, length: str, obstacles: Sequence[Obstacle]) -> str:
+    """Say so if the requests still waited for long after the cause had ended."""
+    recovery_ns = longest.stall.interval.end_ns - _span(longest.obstacles).end_ns
+    if recovery_ns < SECOND_NS:
+        return _describe(longest.cause, shards, length, obstacles)
+    if 2 * recovery_ns < longest.stall.length_ns:
+        recovery = format_duration(recovery_ns / SECOND_NS)
+        return _describe(longest.cause, shards, f"{length} (including {recovery} to resume)", obstacles)
+    cause_length = format_duration((longest.stall.length_ns - recovery_ns) / SECOND_NS)
+    return f"{_describe(longest.cause, shards, cause_length, obstacles)}, but requests waited {length}"
 
 
 def _describe(cause: OutageCause, shards: str, length: str, obstacles: Sequence[Obstacle]) -> str:

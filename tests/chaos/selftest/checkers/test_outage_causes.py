@@ -122,6 +122,18 @@ def test_an_election_explains_only_as_long_as_one_may_take():
     assert causes([wait(2, 17)], fault("kill", "n1", 2, 18), [led("n2", 17, 2)]) == [("unexplained", [1], [])]
 
 
+@pytest.mark.parametrize(
+    ("elected_s", "text"),
+    [
+        (2.5, "no leader for 500 ms, because n1 was down; n2 was elected, but requests waited 3.0 s"),
+        (3.8, "no leader for 3.0 s (including 1.2 s to resume), because n1 was down; n2 was elected"),
+    ],
+)
+def test_a_wait_after_the_election_is_not_passed_off_as_a_part_of_it(elected_s, text):
+    (outage,) = explain_outages(history([wait(2, 5)], fault("kill", "n1", 2, 18), [led("n2", elected_s, 2)]))
+    assert outage.description == f"shard 1 had {text}"
+
+
 def test_the_voters_are_those_of_the_time():
     moved = Event(0, ns(1), CLUSTER, "ok", "voters", shard=1, voters=[["n1", "n4", "n5"]])
     assert causes([wait(2, 9)], fault("kill", "n2 n3", 2, 9), [moved]) == [("unexplained", [1], [])]
