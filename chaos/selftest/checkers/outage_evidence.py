@@ -6,7 +6,7 @@ Such a period is an *obstacle*. It rests on the recorded faults, voters and lead
 * An election lasts from the fault of the leader until the next leader is seen, or else until that fault ends. If the
   leader had no fault, it begins two election timeouts before the next leader is seen, and a planned transfer has none.
   It explains only `ELECTION_TIMEOUTS_MAX` timeouts from its start, and from each return of the majority.
-* The clients are cut off while a fault keeps them from the leader, or from all voters.
+* The clients are cut off while a fault keeps them from a leader that can lead, or from all voters.
 """
 
 from __future__ import annotations
@@ -115,8 +115,8 @@ class OutageEvidence:
             health.append((stretch.interval, assessment))
             if not assessment.has_majority:
                 obstacles.append(Obstacle(shard, OutageCause.NO_MAJORITY, stretch.interval, assessment.troubles))
-            if stretch.unreachable:
-                obstacles += self._find_cut_clients(shard, stretch, voter_sets)
+            elif stretch.unreachable:
+                obstacles += self._find_cut_clients(shard, stretch, voter_sets, assessment)
         returns_ns = [obstacle.interval.end_ns for obstacle in obstacles if obstacle.cause is OutageCause.NO_MAJORITY]
         for leadership, successor, term in self._terms(shard):
             for election in self._find_elections(shard, leadership, successor, term, health):
@@ -168,13 +168,15 @@ class OutageEvidence:
                 yield Obstacle(shard, last.cause, interval, last.states or {leader: REPLACED}, successor.node)
         yield from losses
 
-    def _find_cut_clients(self, shard: int, stretch: _Stretch, voter_sets: VoterSets) -> Iterator[Obstacle]:
+    def _find_cut_clients(
+        self, shard: int, stretch: _Stretch, voter_sets: VoterSets, health: ShardHealth
+    ) -> Iterator[Obstacle]:
         voters = {voter for voters in voter_sets for voter in voters}
         if voters <= stretch.unreachable:
             yield Obstacle(shard, OutageCause.CLIENTS_CUT_OFF, stretch.interval, dict.fromkeys(voters, UNREACHABLE))
             return
         for leadership, _, term in self._terms(shard):
-            if leadership.node in stretch.unreachable and overlap_ns(term, stretch.interval):
+            if leadership.node in stretch.unreachable - health.troubles.keys() and overlap_ns(term, stretch.interval):
                 start_ns, end_ns = stretch.interval
                 interval = Interval(max(start_ns, term.start_ns), min(end_ns, term.end_ns))
                 yield Obstacle(shard, OutageCause.CLIENTS_CUT_OFF, interval, {leadership.node: UNREACHABLE})

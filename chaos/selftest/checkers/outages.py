@@ -17,6 +17,7 @@ from typing import NamedTuple
 from msgspec import structs
 
 from tenfold.chaos.base.situations import Situation
+from tenfold.chaos.selftest.checkers.confidence import was_abandoned
 from tenfold.chaos.selftest.checkers.delivery import RECEIVE, RECEIVE_DEAD_LETTERS
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_reported_faults
 from tenfold.chaos.selftest.checkers.leaders import Interval
@@ -95,7 +96,7 @@ def _measured_requests(history: History) -> list[Operation]:
     return [
         structs.replace(request, invoked_ns=request.done_ns) if waits_on_purpose(request) else request
         for request in completed_requests(history)
-        if request.error not in GIVEN_UP
+        if request.error not in GIVEN_UP and not was_abandoned(request)
     ]
 
 

@@ -154,6 +154,12 @@ def test_waiting_for_a_lock_and_being_refused_are_no_outage(tmp_path):
     assert (check.outages, check.result.max_unavailable_ms) == ([], 10)
 
 
+@pytest.mark.parametrize(("error", "count"), [("UNKNOWN_OUTCOME", 0), ("UNAVAILABLE", 1)])
+def test_a_write_that_its_caller_abandons_at_once_begins_no_outage(error, count):
+    requests = [wait(3, 3.01, outcome="info", error=error), wait(6, 6.01)]
+    assert len(causes(requests, fault("kill", "n2", 2, 8))) == count
+
+
 def test_unexplained_outages_do_not_hide_those_of_faults():
     requests = [wait(2, 2.3), *(wait(start_s, start_s + 1) for start_s in (10, 12, 14, 16)), wait(17.5, 19.5)]
     outages = explain_outages(history(requests, fault("kill", "n1", 2, 3), [led("n2", 2.2, 2)]))
