@@ -282,6 +282,7 @@ class Stream:
     update_topic = delegated("_topics", Topics.update_topic)
     mark_as_event_store = delegated("_topics", Topics.mark_as_event_store)
     list_catalog_entries = delegated("_topics", Topics.list_catalog_entries)
+    find_catalog_entries = delegated("_topics", Topics.find_catalog_entries)
     get_catalog_entry = delegated("_topics", Topics.get_catalog_entry)
     offsets_and_pending = delegated("_topics", Topics.offsets_and_pending)
     query_partition = delegated("_reader", Reader.query_partition)

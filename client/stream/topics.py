@@ -15,7 +15,9 @@ all events with the same key stay in one partition.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from os.path import commonprefix
 from typing import NamedTuple
 
 from tenfold.client.core.arguments import as_int, as_text
@@ -47,6 +49,11 @@ BEYOND_END = 1 << 62
 """An offset after all records. A read from there returns only the bounds of the partition."""
 DELETED_OFFSET = -1
 """Committing this offset deletes a group's offset in a partition."""
+
+NO_TOPIC = "?"
+"""No topic's name starts with this."""
+OLD_NODE_OFFSETS_MAX = 10_000
+"""Releases up to 0.11.0 cut a shard's offsets in a topic off at this many. The pages of later ones are smaller."""
 
 KEEP_PARTITION_COUNT = 0
 """As the partition count of a catalog update, this leaves the topic's count as it is."""
@@ -191,7 +198,7 @@ class Topics:
 
     async def leader(self, shard: int) -> str:
         """Contact the leader of `shard` and return its node name."""
-        await self.ask(shard, StreamQuery(kind=StreamQuery.TOPICS))
+        await self.ask(shard, StreamQuery(kind=StreamQuery.TOPICS, topic=NO_TOPIC))
         return self._context.router.leader(shard)
 
     def shard_of(self, topic: str, partition: int) -> int:
@@ -380,7 +387,7 @@ class Topics:
         """
         groups = GroupStoreClient(Transactions(self._context))
         subscription = GroupTopic(topic=topic, partitions=partitions)
-        while rows := await self._offsets_in_topic(topic):
+        while rows := await self._offsets_in_topic(topic, first_pages_only=True):
             group_names = dict.fromkeys(row.name for row in rows)  # an ordered set
             await asyncio.gather(*(groups.forget(name, subscription) for name in group_names))
             for row in rows:  # turn each stored offset into the operation that deletes it
@@ -407,13 +414,15 @@ class Topics:
             router = self._context.router
             shard = self.shard_of(topic, partition)
             state = await self.ask(shard, StreamQuery(topic=topic, partition=partition, offset=BEYOND_END))
-            lag = {row.name: state.end - max(row.offset, state.start) for row in offsets if row.partition == partition}
+            lag = {row.name: state.end - max(row.offset, state.start) for row in offsets[partition]}
             replicas = sorted(router.placement.voters[shard])
             return Partition(partition, router.leader(shard), replicas, state.start, state.end, state.bytes, lag)
 
         with self._context.within(deadline_s):
             count = await self.require_partition_count(topic)
-            offsets = await self._offsets_in_topic(topic)
+            offsets = defaultdict[int, list[StreamOp]](list)  # by partition
+            for row in await self._offsets_in_topic(topic):
+                offsets[row.partition].append(row)
             return await asyncio.gather(*map(describe_partition, range(count)))
 
     # -- catalog lookups -----------------------------------------------------------------------------------------------
@@ -423,10 +432,24 @@ class Topics:
         query = StreamQuery(kind=StreamQuery.TOPICS, topic=topic)
         return (await self.ask(self._context.router.shard_of(CATALOG_KEY), query)).rows
 
+    async def find_catalog_entries(self, names: Collection[str], *, similar: bool = False) -> Sequence[StreamOp]:
+        """Return the raw catalog entries of the topics that have one of `names`.
+
+        With `similar`, '.' and '_' count as the same.
+        """
+        if not names:
+            return []
+        spellings = [*names, *(name.replace(*pair) for name in names for pair in ("._", "_.") if similar)]
+        # Releases up to 0.11.0 return all topics with the prefix, which is also what the caller's rights must cover.
+        prefix = commonprefix(spellings)  # noqa: RUF071 - These are names, not paths.
+        query = StreamQuery(kind=StreamQuery.TOPICS, topic=prefix, names=names)
+        rows = (await self.ask(self._context.router.shard_of(CATALOG_KEY), query)).rows
+        wanted = set(spellings)
+        return [row for row in rows if (row.topic.replace(".", "_") if similar else row.topic) in wanted]
+
     async def _find_catalog_entry(self, topic: str) -> StreamOp | None:
         """Return a topic's raw catalog entry, or None if the topic does not exist."""
-        entries = await self.list_catalog_entries(as_topic_name(topic))
-        return next((entry for entry in entries if entry.topic == topic), None)
+        return next(iter(await self.find_catalog_entries([as_topic_name(topic)])), None)
 
     async def get_catalog_entry(self, topic: str) -> StreamOp:
         """Return a topic's raw catalog entry. Fails with the code CONDITION_FAILED if it does not exist."""
@@ -461,12 +484,25 @@ class Topics:
         answer = await self.ask(self._context.router.shard_of(group.encode()), query)
         return GroupOffsets(committed=answer.rows, pending=answer.pending)
 
-    async def _offsets_in_topic(self, topic: str) -> Sequence[StreamOp]:
+    async def _offsets_in_topic(self, topic: str, *, first_pages_only: bool = False) -> Sequence[StreamOp]:
         """Return the committed offsets of all groups in a topic, from all shards. Each row's `name` is its group."""
-        query = StreamQuery(kind=StreamQuery.READERS, topic=topic)
+
+        async def read_shard(shard: int) -> Sequence[StreamOp]:
+            query = StreamQuery(kind=StreamQuery.READERS, topic=topic, paged=True)
+            rows: list[StreamOp] = []
+            while True:
+                page = await self.ask(shard, query)
+                if first_pages_only:
+                    return page.rows
+                if len(page.rows) >= OLD_NODE_OFFSETS_MAX:
+                    raise _old_node_error(topic, self._context.router.leader(shard))
+                rows += page.rows
+                if not page.more:
+                    return rows
+                query.name = page.rows[-1].name
+
         shards = range(1, self._context.router.shards + 1)  # Shard 0 is the metadata shard, which stores no groups.
-        answers = await asyncio.gather(*(self.ask(shard, query) for shard in shards))
-        return [row for answer in answers for row in answer.rows]
+        return [row for rows in await asyncio.gather(*map(read_shard, shards)) for row in rows]
 
     # -- committing operations -----------------------------------------------------------------------------------------
 
@@ -500,6 +536,11 @@ class Topics:
 def as_topic_name(topic: str) -> str:
     """Return `topic`, or raise InvalidArgument if it is not a valid topic name."""
     return validate_topic_name(as_text(topic, "topic"))
+
+
+def _old_node_error(topic: str, node: str) -> TenfoldError:
+    problem = f"{node} runs an older release, which lists at most {OLD_NODE_OFFSETS_MAX:,} offsets of topic {topic!r}"
+    return TenfoldError(Code.UNKNOWN_CAPABILITY, f"{problem}; upgrade it with `tenfold restart --rolling`")
 
 
 def _fixed_count_error(topic: str, count: int) -> TenfoldError:

@@ -565,9 +565,9 @@ class StreamQuery(_message.Message):
         OFFSETS: StreamQuery._Kind.ValueType  # 2
         """the offsets of the group `name`"""
         TOPICS: StreamQuery._Kind.ValueType  # 3
-        """the topics whose names start with `topic`"""
+        """the topics whose names start with `topic`; see also `names`"""
         READERS: StreamQuery._Kind.ValueType  # 4
-        """the offsets in `topic` of this shard's groups, with the group as `name`; at most 10,000"""
+        """the offsets in `topic` of this shard's groups, with the group as `name`; see also `paged`"""
         EVENTS: StreamQuery._Kind.ValueType  # 5
         """the batches of `aggregate` from `offset` on"""
         LEFT: StreamQuery._Kind.ValueType  # 6
@@ -585,9 +585,9 @@ class StreamQuery(_message.Message):
     OFFSETS: StreamQuery.Kind.ValueType  # 2
     """the offsets of the group `name`"""
     TOPICS: StreamQuery.Kind.ValueType  # 3
-    """the topics whose names start with `topic`"""
+    """the topics whose names start with `topic`; see also `names`"""
     READERS: StreamQuery.Kind.ValueType  # 4
-    """the offsets in `topic` of this shard's groups, with the group as `name`; at most 10,000"""
+    """the offsets in `topic` of this shard's groups, with the group as `name`; see also `paged`"""
     EVENTS: StreamQuery.Kind.ValueType  # 5
     """the batches of `aggregate` from `offset` on"""
     LEFT: StreamQuery.Kind.ValueType  # 6
@@ -606,6 +606,8 @@ class StreamQuery(_message.Message):
     WAIT_MS_FIELD_NUMBER: _builtins.int
     AGGREGATE_FIELD_NUMBER: _builtins.int
     COMMITTED_FIELD_NUMBER: _builtins.int
+    NAMES_FIELD_NUMBER: _builtins.int
+    PAGED_FIELD_NUMBER: _builtins.int
     kind: Global___StreamQuery.Kind.ValueType
     topic: _builtins.str
     partition: _builtins.int
@@ -616,6 +618,14 @@ class StreamQuery(_message.Message):
     aggregate: _builtins.bytes
     committed: _builtins.bool
     """READ: omit open and aborted transactions, and markers"""
+    paged: _builtins.bool
+    """READERS: return a page of the groups after `name`. Those releases return the first 10,000 offsets instead."""
+    @_builtins.property
+    def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Releases up to 0.11.0 ignore the following fields.
+        TOPICS: only the topics that have one of these names, if '.' and '_' count as the same.
+        """
+
     def __init__(
         self,
         *,
@@ -628,10 +638,12 @@ class StreamQuery(_message.Message):
         wait_ms: _builtins.int = ...,
         aggregate: _builtins.bytes = ...,
         committed: _builtins.bool = ...,
+        names: _abc.Iterable[_builtins.str] | None = ...,
+        paged: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["aggregate", b"aggregate", "bytes_max", b"bytes_max", "committed", b"committed", "kind", b"kind", "name", b"name", "offset", b"offset", "partition", b"partition", "topic", b"topic", "wait_ms", b"wait_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["aggregate", b"aggregate", "bytes_max", b"bytes_max", "committed", b"committed", "kind", b"kind", "name", b"name", "names", b"names", "offset", b"offset", "paged", b"paged", "partition", b"partition", "topic", b"topic", "wait_ms", b"wait_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -654,6 +666,7 @@ class StreamAnswer(_message.Message):
     CLOSED_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
     CREATED_MS_FIELD_NUMBER: _builtins.int
+    MORE_FIELD_NUMBER: _builtins.int
     error: _builtins.int
     start: _builtins.int
     """the first readable offset"""
@@ -674,12 +687,15 @@ class StreamAnswer(_message.Message):
     """
     created_ms: _builtins.int
     """the partition's `since_ms`"""
+    more: _builtins.bool
+    """READERS: further groups follow that of the last row"""
     @_builtins.property
     def rows(self) -> _containers.RepeatedCompositeFieldContainer[Global___StreamOp]: ...
     @_builtins.property
     def pending(self) -> _containers.RepeatedCompositeFieldContainer[Global___StreamOp]:
         """OFFSETS and LEFT: the offsets that open transactions have written, each with the group as `name`, and with
-        `producer`, `topic` and `partition`. In LEFT, these and `rows` have the `number` and `epoch` of the last marker.
+        `producer`, `topic` and `partition`. LEFT has one for each group and producer.
+        In LEFT, these and `rows` have the `number` and `epoch` of the last marker.
         """
 
     @_builtins.property
@@ -700,10 +716,11 @@ class StreamAnswer(_message.Message):
         closed: _builtins.bool = ...,
         incarnation: _builtins.int = ...,
         created_ms: _builtins.int = ...,
+        more: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["transaction", b"transaction"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "closed", b"closed", "created_ms", b"created_ms", "data", b"data", "end", b"end", "error", b"error", "incarnation", b"incarnation", "next", b"next", "pending", b"pending", "rows", b"rows", "stable", b"stable", "start", b"start", "transaction", b"transaction"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "closed", b"closed", "created_ms", b"created_ms", "data", b"data", "end", b"end", "error", b"error", "incarnation", b"incarnation", "more", b"more", "next", b"next", "pending", b"pending", "rows", b"rows", "stable", b"stable", "start", b"start", "transaction", b"transaction"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

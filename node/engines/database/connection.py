@@ -30,7 +30,7 @@ class Application(Protocol):
     leader runs operations and nothing is replayed, so they may use time and randomness.
 
     `view_of` is set once. The leader sets the other attributes before each transaction, and operations add to the last
-    three.
+    four.
     """
 
     view_of: Callable[[str], ReadView]
@@ -45,6 +45,11 @@ class Application(Protocol):
     """The (service, key) pairs from which a caller has taken what was available."""
     puts: list[tuple[str, bytes, bytes]]
     """Commands for the shard's other state machines, as (service, key, body). They go into the same log entry."""
+    on_rollback: list[Callable[[], None]]
+    """Functions that discard what the stores have cached of the current transaction's writes."""
+
+    def note_rollback(self) -> None:
+        """Call the functions of `on_rollback`, after the transaction or a part of it has been rolled back."""
 
     @property
     def unusable(self) -> str:

@@ -127,6 +127,8 @@ class Database:
         """The store names and keys from which a caller has taken what was available."""
         self.puts: list[tuple[str, bytes, bytes]] = []
         """Commands for the shard's other state machines, as (service, key, body). They go into the same log entry."""
+        self.on_rollback: list[Callable[[], None]] = []
+        """Functions that discard what the stores have cached of the current transaction's writes."""
         self.view_of: Callable[[str], ReadView]
         """Returns the applied state of one of those state machines. `DatabaseMachine` sets this."""
         self.written_bytes = 0
@@ -249,8 +251,14 @@ class Database:
         finally:
             self.is_dry_run = False
         self.sql("ROLLBACK TO dry_run; RELEASE dry_run")
+        self.note_rollback()
         del self.puts[put_count:]
         return results
+
+    def note_rollback(self) -> None:
+        """Call the functions of `on_rollback`, after the transaction or a part of it has been rolled back."""
+        while self.on_rollback:
+            self.on_rollback.pop()()
 
     def apply_committed(self, ops: Sequence[TxnOp], now_ms: int) -> None:
         """Run operations that another shard has already committed, and that therefore must not be rejected."""

@@ -118,6 +118,7 @@ class LeaderDatabase:
         application.commit = self.pages.last_commit + 1
         application.batch_number = self._batch_number
         application.puts = self.puts
+        application.on_rollback = []
         application.changed_keys = self.changed_keys
         application.consumed_keys = self.consumed_keys
         self.connection.limit_time(TIME_LIMIT_S)
@@ -137,6 +138,7 @@ class LeaderDatabase:
         if isinstance(error, TenfoldError) and connection is not None and connection.sqlite.in_transaction:
             with suppress(apsw.Error):
                 connection.sqlite.execute("ROLLBACK")
+                connection.application.note_rollback()
                 return
         self.close()
         self.pages.roll_back()
@@ -174,6 +176,7 @@ class LeaderDatabase:
                 return connection.application.run(op, batch.now_ms)
             except TenfoldError as error:
                 execute("ROLLBACK TO op")
+                connection.application.note_rollback()
                 del self.puts[put_count:]
                 return rejection_result(self._service, error)
             finally:

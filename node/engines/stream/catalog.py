@@ -18,6 +18,8 @@ The message StreamOp has generic fields, whose meanings here are:
 
 from __future__ import annotations
 
+import re
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from xxhash import xxh3_64_hexdigest
@@ -118,6 +120,23 @@ def get_topic(name: str, view: ReadView) -> TopicRow | None:
 def list_topics(prefix: str, view: ReadView) -> list[StreamOp]:
     """Return the rows of the topics whose names start with `prefix`, in the form in which clients receive them."""
     return [StreamOp.FromString(row) for _, row in view.scan(*keys.prefix_range(_key(prefix)))]
+
+
+def find_topics(names: Iterable[str], prefix: str, view: ReadView) -> list[StreamOp]:
+    """Return the rows of `list_topics` that have one of `names`, if '.' and '_' count as the same, as in Kafka."""
+    spellings = {spelling for name in names for spelling in _spellings(name, view) if spelling.startswith(prefix)}
+    rows = (view.get(_key(spelling)) for spelling in sorted(spellings))
+    return [StreamOp.FromString(row) for row in rows if row is not None]
+
+
+def _spellings(name: str, view: ReadView) -> list[str]:
+    """Return the spellings of a name with '.' or '_' that may exist. One ends as soon as no topic begins like it."""
+    first_word, *words = re.split("[._]", name)
+    spellings = [first_word]
+    for word in words:
+        longer = [f"{spelling}{separator}{word}" for spelling in spellings for separator in "._"]
+        spellings = [start for start in longer if next(view.scan(*keys.prefix_range(_key(start))), None) is not None]
+    return spellings
 
 
 def settings_lock_name(topic: str) -> str:

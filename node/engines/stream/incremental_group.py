@@ -254,11 +254,12 @@ class IncrementalGroup:
 
         `members_changed` says that a member is new or has another subscription.
         """
-        has_new_catalog = catalog is not None and catalog != self._catalog
-        if not (members_changed or has_new_catalog):
-            return
+        # Heartbeats share a catalog until it is read again, so only the first of them compares its topics.
+        has_new_catalog = catalog is not None and catalog is not self._catalog and catalog != self._catalog
         if catalog is not None:
             self._catalog = catalog
+        if not (members_changed or has_new_catalog):
+            return
         has_new_topics = self._update_member_topics()
         if has_new_topics or members_changed:
             self._compute_targets()

@@ -19,11 +19,10 @@ tables, a `part` is a partition, its `holder` is its owner, and `about` is its c
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from functools import partial
 from types import MappingProxyType
-from typing import NamedTuple
 
-import xxhash
+import apsw
 
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.formats.record_batches import pack, partition_name, validate_topic_name
@@ -31,6 +30,7 @@ from tenfold.node.engines.database.base import BaseStore, CallContext
 from tenfold.node.engines.database.batched_migrations import BatchedMigration
 from tenfold.node.engines.database.discards import record_discard
 from tenfold.node.engines.stream.delivery import choose_partition
+from tenfold.node.engines.stream.roster import Roster, Rosters
 from tenfold.proto.gen.stream_group_pb2 import (
     GroupAnswer,
     GroupOp,
@@ -89,14 +89,6 @@ SELECT_UNDELIVERED_ROWS = """
     ORDER BY name"""
 
 
-class Ownership(NamedTuple):
-    """The owner of a partition ("" if there is none), its epoch, and the checkpoint that was last committed."""
-
-    owner: str = ""
-    epoch: int = 0
-    checkpoint: bytes | None = None
-
-
 class Store(BaseStore[GroupOp, GroupQuery]):
     """The groups of one shard. The key of a call is the name of the group.
 
@@ -118,6 +110,10 @@ number INTEGER, news INTEGER,
     batched_migrations = (ROWS_BY_PARTITION,)
     data_queries = MappingProxyType({"states of stream processors": "SELECT 1 FROM stream_row"})
 
+    def __init__(self, connection: apsw.Connection) -> None:
+        super().__init__(connection)
+        self._rosters = Rosters(self._sql)
+
     # -- membership ----------------------------------------------------------------------------------------------------
 
     def beat(self, op: GroupOp, call: CallContext) -> GroupResult:
@@ -131,83 +127,83 @@ number INTEGER, news INTEGER,
             raise invalid("group", f"the name must be 1 to {GROUP_NAME_BYTES_MAX} bytes of UTF-8 without NUL bytes")
         result = GroupResult()
         for subscription in op.topics:
-            members = self._renew_session(validate_topic_name(subscription.topic, "topics.topic"), op, call)
-            result.parts.extend(self._assign(subscription, op.member, members, call))
+            roster = self._rosters.get(call.key, validate_topic_name(subscription.topic, "topics.topic"), call.database)
+            self._renew_session(subscription.topic, op, roster, call)
+            result.parts.extend(self._assign(subscription, op.member, roster, call))
         return result
 
     def destination(self, op: TxnOp) -> tuple[str, str]:
         """Return the topic, whose partition the key names."""
         return "topic", op.key.decode(errors="replace").rpartition("-")[0]
 
-    def _renew_session(self, topic: str, op: GroupOp, call: CallContext) -> list[str]:
-        """Renew the member's session for a topic, remove expired sessions, and return the live members."""
+    def _renew_session(self, topic: str, op: GroupOp, roster: Roster, call: CallContext) -> None:
+        """Renew the member's session for a topic, and remove expired sessions."""
         session_timeout_ms = op.silent_ms
         expiry_ms = call.now_ms + session_timeout_ms
         self._sql("INSERT OR REPLACE INTO stream_member VALUES(?,?,?,?)", (call.key, topic, op.member, expiry_ms))
-        self._sql("DELETE FROM stream_member WHERE grp=? AND topic=? AND until<?", (call.key, topic, call.now_ms))
-        rows = self._sql("SELECT id FROM stream_member WHERE grp=? AND topic=?", (call.key, topic))
-        return [member for (member,) in rows]
+        roster.first_expiry_ms = min(roster.first_expiry_ms, expiry_ms)
+        if op.member not in roster.members:
+            self._rosters.note_change(call.key, call.database)
+            roster.add_member(op.member)
+        if roster.first_expiry_ms < call.now_ms:
+            self._rosters.note_change(call.key, call.database)
+            sessions = "FROM stream_member WHERE grp=? AND topic=?"
+            for (member,) in self._sql(f"DELETE {sessions} AND until<? RETURNING id", (call.key, topic, call.now_ms)):
+                roster.remove_member(member)
+            ((roster.first_expiry_ms,),) = self._sql(f"SELECT min(until) {sessions}", (call.key, topic))
 
-    def _assign(
-        self, subscription: GroupTopic, member: str, members: Sequence[str], call: CallContext
-    ) -> list[GroupPart]:
+    def _assign(self, subscription: GroupTopic, member: str, roster: Roster, call: CallContext) -> list[GroupPart]:
         """Give a member partitions without a live owner, up to its quota, and ask it to release any beyond that.
 
-        `members` are the live members for the subscription's topic. Returns all partitions that `member` now owns.
-        Those that it must release are marked `leaving`.
-        """
-        quota = _quota(subscription, member, members)
-        owned = self._claim_partitions(subscription, member, set(members), quota, call)
-        return [
-            GroupPart(
-                topic=subscription.topic,
-                partition=partition,
-                epoch=ownership.epoch,
-                about=ownership.checkpoint,
-                leaving=position >= quota,
-            )
-            for position, (partition, ownership) in enumerate(owned.items())
-        ]
-
-    def _claim_partitions(
-        self, subscription: GroupTopic, member: str, members: set[str], quota: int, call: CallContext
-    ) -> dict[int, Ownership]:
-        """Make `member` the owner of partitions that none of `members` owns, until it has `quota`.
-
-        Returns all partitions that it owns, by number. They exceed the quota only if they did so before.
+        Returns all partitions that `member` now owns. Those that it must release are marked `leaving`.
         """
         topic = subscription.topic
-        rows = self._sql(
-            "SELECT partition, holder, epoch, about FROM stream_part WHERE grp=? AND topic=? AND partition<?",
-            (call.key, topic, subscription.partitions),
-        )
-        ownerships = {partition: Ownership(*columns) for partition, *columns in rows}
-        owned = {partition: ownership for partition, ownership in ownerships.items() if ownership.owner == member}
-        for partition in range(subscription.partitions):
-            if len(owned) >= quota:
-                break
-            if partition in ownerships and ownerships[partition].owner in members:
-                continue
-            previous = ownerships.get(partition, Ownership())
+        quota = roster.quota(member, subscription.partitions)
+        owned = roster.owned_by(member, subscription.partitions)
+        claimed = roster.claimable(quota - len(owned), subscription.partitions)
+        if claimed:
+            self._rosters.note_change(call.key, call.database)
+        for partition in claimed:
             # The commit number keeps epochs increasing even if the row was deleted in between.
-            owned[partition] = Ownership(member, max(previous.epoch + 1, call.database.commit), previous.checkpoint)
             self._sql(
-                "INSERT OR REPLACE INTO stream_part VALUES(?,?,?,?,?,?)",
-                (call.key, topic, partition, *owned[partition]),
+                """INSERT INTO stream_part VALUES(?1,?2,?3,?4,?5,NULL)
+                   ON CONFLICT DO UPDATE SET holder=?4, epoch=max(epoch + 1, ?5)""",
+                (call.key, topic, partition, member, call.database.commit),
             )
-        return owned
+            roster.set_owner(partition, member)
+        parts = []
+        for position, partition in enumerate(owned + claimed):
+            ((epoch, checkpoint),) = self._sql(
+                "SELECT epoch, about FROM stream_part WHERE grp=? AND topic=? AND partition=?",
+                (call.key, topic, partition),
+            )
+            is_surplus = position >= quota
+            parts.append(GroupPart(topic=topic, partition=partition, epoch=epoch, about=checkpoint, leaving=is_surplus))
+        return parts
 
     def expire(self, op: GroupOp, call: CallContext) -> GroupResult:
         """End a member's session. As after a timeout, it may still commit until another member takes its partitions."""
-        self._sql("DELETE FROM stream_member WHERE grp=? AND id=? AND until>=?", (call.key, op.member, call.now_ms))
-        return GroupResult(expired=self._last_statement_changed_rows())
+        return GroupResult(expired=self._end_sessions(op.member, call, valid_at_ms=call.now_ms))
 
     def leave(self, op: GroupOp, call: CallContext) -> GroupResult:
         """Commit for the last time and release all partitions, so that delayed commits of the member have no effect."""
         result = self.commit(op, call)
-        self._sql("DELETE FROM stream_member WHERE grp=? AND id=?", (call.key, op.member))
-        self._sql("UPDATE stream_part SET holder='' WHERE grp=? AND holder=?", (call.key, op.member))
+        self._end_sessions(op.member, call)
+        statement = "UPDATE stream_part SET holder='' WHERE grp=? AND holder=? RETURNING topic, partition"
+        for topic, partition in self._sql(statement, (call.key, op.member)):
+            self._note_release(topic, partition, call)
         return result
+
+    def _end_sessions(self, member: str, call: CallContext, valid_at_ms: int = 0) -> bool:
+        """Delete a member's sessions that last until `valid_at_ms` or longer, and return whether there were any."""
+        statement = "DELETE FROM stream_member WHERE grp=? AND id=? AND until>=? RETURNING topic"
+        topics = self._sql(statement, (call.key, member, valid_at_ms)).fetchall()
+        for (topic,) in topics:
+            self._rosters.update(call.key, topic, call.database, partial(Roster.remove_member, member=member))
+        return bool(topics)
+
+    def _note_release(self, topic: str, partition: int, call: CallContext) -> None:
+        self._rosters.update(call.key, topic, call.database, partial(Roster.set_owner, partition=partition, owner=""))
 
     # -- progress ------------------------------------------------------------------------------------------------------
 
@@ -229,6 +225,8 @@ number INTEGER, news INTEGER,
             if not self._last_statement_changed_rows():
                 result.lost.append(position)
                 continue
+            if part.leaving:
+                self._note_release(part.topic, part.partition, call)
             if part.HasField("offset"):
                 self._commit_offset(part.topic, part.partition, part.offset, call)
             self._write_rows(part, call)
@@ -270,6 +268,7 @@ number INTEGER, news INTEGER,
         """
         condition = "grp=?1 AND ?2 IN ('', topic)"  # An empty topic name matches every topic.
         parameters = (call.key, op.topics[0].topic if op.topics else "")
+        self._rosters.discard(call.key)
         deleted = self._sql(f"DELETE FROM stream_part WHERE {condition} RETURNING topic, partition", parameters)
         for topic, partition in deleted:
             self._commit_offset(topic, partition, NO_OFFSET, call)
@@ -343,17 +342,6 @@ number INTEGER, news INTEGER,
             size += len(name) + len(value)
             answer.rows.add(name=name, value=value, number=number, news=news, topic=topic, partition=partition)
         return answer
-
-
-def _quota(subscription: GroupTopic, member: str, members: Sequence[str]) -> int:
-    """Return how many partitions of a topic a member should own.
-
-    The remainder goes to the first members in an order that differs by topic, which spreads small topics evenly.
-    """
-    ranked = sorted(members, key=lambda name: xxhash.xxh3_64_intdigest(f"{subscription.topic} {name}".encode()))
-    quota, remainder = divmod(subscription.partitions, len(members))
-    gets_extra_partition = ranked.index(member) < remainder
-    return (quota + 1) if gets_extra_partition else quota
 
 
 def _redirect_record(record: GroupRow, hops: int, call: CallContext) -> bool:

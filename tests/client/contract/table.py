@@ -387,8 +387,9 @@ EXCLUDED = {
         "stream.CountWindowed": "check_definition",
         "lock": "with_owner",
         "queue": "ask do op query raw_states read run wait_for_message",
-        "stream": """ask create_if_absent edit_settings finish_transaction get_catalog_entry leader list_catalog_entries
-            mark_as_event_store offsets_and_pending query_partition run shard_of sweep update_topic""",
+        "stream": """ask create_if_absent edit_settings find_catalog_entries finish_transaction get_catalog_entry
+            leader list_catalog_entries mark_as_event_store offsets_and_pending query_partition run shard_of sweep
+            update_topic""",
         "blob": """ask bucket_rows cached_settings commit copy_record do execute execute_all find op query read
             read_blocks run run_query shard_of upload_and_commit upload_body""",
     },

@@ -35,7 +35,6 @@ from tenfold.extensions.kafka.protocols.kafka.broker import NO_BROKER, Broker, R
 from tenfold.extensions.kafka.protocols.kafka.errors import Disconnect, KafkaError
 from tenfold.extensions.kafka.protocols.kafka.messages import NO_THROTTLE, convert
 from tenfold.extensions.kafka.protocols.kafka.topic_ids import names_by_id
-from tenfold.extensions.kafka.protocols.kafka.topics import find_colliding_topic
 from tenfold.node.engines.stream.assignors import TopicLayout
 
 FIRST_VERSION_WITH_NULL_NAMES = 12
@@ -73,7 +72,7 @@ class MetadataHandler:
         if self._broker.is_replaced:  # It knows no leader, and a client asks no other broker while it waits.
             raise Disconnect
         try:
-            catalog = await self._broker.topics.read()
+            catalog = await self._read_requested_layouts(request)
         except TenfoldError:
             if not request.topics:  # The response has no place for the error, and would say that there are no topics.
                 raise Disconnect from None
@@ -85,7 +84,7 @@ class MetadataHandler:
         missing = [name for name in names if name not in readable and name not in errors]
         may_create = getattr(request, "allow_auto_topic_creation", True)
         if missing:  # The topics that are created are added to `readable`.
-            errors |= await self._create_missing_topics(missing, catalog, readable, caller, may_create=may_create)
+            errors |= await self._create_missing_topics(missing, readable, caller, may_create=may_create)
         wants_operations = getattr(request, "include_topic_authorized_operations", False)
         operations = authorized_operations(TOPIC_OPERATIONS, requested=wants_operations)
         topics = await self._describe_topics({name: readable[name] for name in names if name not in errors}, operations)
@@ -107,10 +106,25 @@ class MetadataHandler:
             convert(response, ResponseWithClusterOperations), cluster_authorized_operations=cluster_operations
         )
 
+    async def _read_requested_layouts(self, request: MetadataRequest) -> Mapping[str, TopicLayout]:
+        """Read the topics that a request names, or gives the ids of, from the catalog's leader."""
+        directory = self._broker.topics
+        if _asks_for_all_topics(request):
+            return await directory.read()
+        topics = request.topics or ()
+        layouts = await directory.look_up({topic.name for topic in topics if topic.name})
+        topic_ids = {topic_id for topic in topics if not topic.name and (topic_id := getattr(topic, "topic_id", None))}
+        if topic_ids:
+            layouts |= await directory.look_up_ids(topic_ids)
+        return layouts
+
+    async def _is_colliding(self, name: str) -> bool:
+        """Return whether another topic differs from `name` only in '.' and '_'."""
+        return any(row.topic != name for row in await self._stream.find_catalog_entries([name], similar=True))
+
     async def _create_missing_topics(
         self,
         names: Sequence[str],
-        catalog: Mapping[str, TopicLayout],
         layouts: dict[str, TopicLayout],
         caller: Caller,
         *,
@@ -120,20 +134,19 @@ class MetadataHandler:
 
         Creating one needs `may_create`, which is the request's consent, the broker config
         `auto.create.topics.enable`, and the client's admin right on the topic. A name gets INVALID_TOPIC_EXCEPTION if
-        it is invalid, or if the new topic would differ from another only in '.' and '_'. `catalog` has all existing
-        topics, including those that the client may not read.
+        it is invalid, or if the new topic would differ from another only in '.' and '_'.
         """
         errors = {}
         broker_values = await broker_configs.read_values(self._broker) if may_create else {}
         auto_creates = may_create and broker_values[broker_configs.AUTO_CREATE] == "true"
         for name in names:
             should_create = auto_creates and caller.may(Right.ADMIN, name)
-            if not TOPIC_NAME.match(name) or (should_create and find_colliding_topic(name, [*catalog, *layouts])):
+            if not TOPIC_NAME.match(name) or (should_create and await self._is_colliding(name)):
                 errors[name] = ErrorCode.invalid_topic_exception
                 continue
             if should_create:
                 await self._stream.create_if_absent(name, partitions=int(broker_values[broker_configs.PARTITIONS]))
-                if layout := (await self._broker.topics.read()).get(name):
+                if layout := (await self._broker.topics.look_up([name])).get(name):
                     layouts[name] = layout
             if name not in layouts:
                 errors[name] = ErrorCode.unknown_topic_or_partition
@@ -183,19 +196,21 @@ class MetadataHandler:
         )
 
 
+def _asks_for_all_topics(request: MetadataRequest) -> bool:
+    """A null list asks for all topics, and so does an empty one in version 0."""
+    return request.topics is None or (request.__version__ == 0 and not request.topics)
+
+
 def _requested_topics(
     request: MetadataRequest, layouts: Mapping[str, TopicLayout]
 ) -> tuple[list[str], list[MetadataResponseTopic]]:
-    """Return the names of the requested topics, and an error for each requested id that is not in `layouts`.
-
-    A null list asks for all topics, and so does an empty one in version 0.
-    """
-    if request.topics is None or (request.__version__ == 0 and not request.topics):
+    """Return the names of the requested topics, and an error for each requested id that is not in `layouts`."""
+    if _asks_for_all_topics(request):
         return list(layouts), []
     known = names_by_id(layouts)
     names: list[str] = []
     unknown = []
-    for topic in request.topics:
+    for topic in request.topics or ():
         topic_id: UUID | None = getattr(topic, "topic_id", None)
         if topic_id is None or topic.name:
             names.append(topic.name or "")

@@ -90,8 +90,7 @@ class TopicHandlers:
         if not TOPIC_NAME.match(name):
             message = "name must be 1 to 249 letters, digits, '.', '_' or '-'"
             raise KafkaError(ErrorCode.invalid_topic_exception, message)
-        common_prefix = name.replace(".", "_").partition("_")[0]  # every colliding name starts with it
-        existing = [row.topic for row in await self._stream.list_catalog_entries(common_prefix)]
+        existing = [row.topic for row in await self._stream.find_catalog_entries([name], similar=True)]
         if name in existing:
             raise _already_exists(name)
         if other := find_colliding_topic(name, existing):
@@ -132,7 +131,7 @@ class TopicHandlers:
         if (name is None) == (topic.topic_id is None):
             raise KafkaError(ErrorCode.invalid_request, "either name or topic_id must be set")
         if topic.topic_id is not None:
-            name = names_by_id(await self._broker.topics.read()).get(topic.topic_id)
+            name = names_by_id(await self._broker.topics.look_up_ids([topic.topic_id])).get(topic.topic_id)
         if name is None:
             raise KafkaError(ErrorCode.unknown_topic_id, f"there is no topic with the id {topic.topic_id}")
         topic_id = topic_id_of(name, (await require_topic(self._broker, name)).settings)

@@ -4,7 +4,7 @@ import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from datetime import timedelta
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from kio.index import load_request_schema
@@ -19,6 +19,7 @@ from tenfold.extensions.kafka.protocols.kafka.messages import ApiKey
 from tenfold.extensions.kafka.protocols.kafka.metadata import MetadataHandler
 from tenfold.extensions.kafka.protocols.kafka.offsets import OffsetHandlers
 from tenfold.extensions.kafka.protocols.kafka.produce import CLIENT_REQUEST_TIMEOUT_MS, ProduceHandler
+from tenfold.node.engines.stream import catalog
 from tenfold.node.engines.stream.consumer_group import GroupError
 from tenfold.node.engines.stream.group_coordinator import GroupCoordinator
 from tests.extensions.kafka.protocols.samples import sample_request
@@ -63,6 +64,25 @@ async def test_metadata_lists_a_dead_broker_until_its_session_ends_but_not_as_a_
             response = await handler.metadata(request, Caller("", ""))
             assert [broker.node_id for broker in response.brokers] == listed
             assert {partition.leader_id for partition in response.topics[0].partitions} <= {2, 3}
+
+
+async def test_metadata_reads_only_the_topics_that_it_names_or_creates(monkeypatch):
+    request = replace(sample_request(load_request_schema(ApiKey.METADATA, 12)), allow_auto_topic_creation=True)
+    async with ClusterWorld(nodes=1, shards=1) as world, world.client() as client:
+        await client.stream.create("a.b")
+        monkeypatch.delattr(catalog, "list_topics")
+        node = world.nodes["n1"]
+        endpoints = Mock(node=node, serving_peers=list, port=lambda *_: 9092, **{"release.is_replaced": False})
+        endpoints.client = AsyncMock(return_value=client)
+        handler = MetadataHandler(Broker(endpoints, client.stream))
+
+        async def describe(name, topic_id=None):
+            topics = (replace(request.topics[0], name=name, topic_id=topic_id),)
+            return (await handler.metadata(replace(request, topics=topics), Caller("", ""))).topics[0]
+
+        assert (await describe(None, (await describe("a.b")).topic_id)).name == "a.b"
+        assert (await describe("a_b")).error_code == ErrorCode.invalid_topic_exception
+        assert len((await describe("a_c")).partitions) > 0
 
 
 async def test_a_broker_that_cannot_write_names_the_new_leaders_without_their_predecessors_epochs():
