@@ -16,14 +16,14 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable
-from contextlib import aclosing
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import aclosing, contextmanager, suppress
 
 from tenfold.client.core.retry import Retries, classify_failure, describe_error
 from tenfold.client.core.tasks import ClientClock, Tasks
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import Limits
-from tenfold.cluster.membership.state import state_of
+from tenfold.cluster.membership.state import MemberState, state_of
 from tenfold.cluster.ports import Channel, ChannelBroken, Random, WrongNode
 from tenfold.cluster.ring.leaders import preferred_voters
 from tenfold.cluster.ring.shard_map import is_changing
@@ -32,6 +32,8 @@ from tenfold.cluster.topology import Topology
 from tenfold.proto.gen import meta_pb2, node_pb2
 
 FIRST_MAP_S = 1.0  # how long to wait for one node's first map before trying the next node
+HEDGE_S = 0.25  # Meanwhile, another seed is asked after each such interval, as in Happy Eyeballs (RFC 8305).
+HEDGES_MAX = 2
 FIRST_MAP_RETRY_FACTOR = 3  # A node that failed before may just be slow, so it gets more time.
 FETCH_TIMEOUT_S = 1.0
 FETCH_INTERVAL_S = 0.5  # A newer epoch in a reply triggers a fetch at most this often; the watch will deliver it too.
@@ -52,6 +54,9 @@ class Placement:
         self.replication_factor = shard_map.replication_factor
         self.addresses = {member.node: member.address for member in shard_map.members}
         self.states = {member.node: state_of(member) for member in shard_map.members}
+        silent_states = (MemberState.SUSPECT, MemberState.DOWN)
+        self.silent_nodes = frozenset(node for node, state in self.states.items() if state in silent_states)
+        """The members whose heartbeats have stopped. A call to one may cost a whole timeout."""
         self.zones = zones_of(shard_map)
         self.topology = Topology.of(shard_map)
         self.versions = [shard.version for shard in shard_map.shards]
@@ -61,7 +66,10 @@ class Placement:
         self.voters = [_nodes_in_stage(shard, meta_pb2.Replica.VOTER) for shard in shard_map.shards]
         self.is_changing = [is_changing(shard) for shard in shard_map.shards]
         """Whether a replica of the shard is being added or removed."""
-        self.candidates = [_leader_candidates(shard_map, shard) for shard in shard_map.shards]
+        self.candidates = [
+            sorted(_leader_candidates(shard_map, shard), key=self.silent_nodes.__contains__)
+            for shard in shard_map.shards
+        ]
         """The nodes that may be the leader, most likely first."""
 
     def moved_since(self, old: Placement) -> frozenset[int]:
@@ -178,18 +186,20 @@ class MapFollower:
             advice += "; if it is, this program or its host may be overloaded and need a longer deadline"
         return TenfoldError(Code.UNREACHABLE, f"no node could be reached at {addresses} ({reasons}); {advice}")
 
-    async def _watch_forever(self) -> None:
-        """Watch the map, moving to the next node after each failure.
+    async def _watch_forever(self, first_address: str = "") -> None:
+        """Watch the map, at `first_address` if it is given, moving to the next node after each failure.
 
         It ends only during start-up, once every seed has failed and one of them has refused the token.
         """
         retries = Retries(self._tasks, self._clock, self._random, self._limits)
         while True:
             started_at = self._clock.monotonic()
-            address = self._next_address(retries.failures)
+            address = first_address or self._next_address(retries.failures)
+            first_address = ""
             try:
                 await self._choose_cluster_if_due()
-                await self._watch_node(address)
+                with self._hedging(address):
+                    await self._watch_node(address)
             except CALL_FAILURES as failure:
                 if isinstance(failure, WrongNode):
                     self._wrong_nodes[address] = failure
@@ -205,6 +215,36 @@ class MapFollower:
             if self._clock.monotonic() - started_at >= STABLE_WATCH_S:
                 retries.reset()
             await retries.pause()
+
+    @contextmanager
+    def _hedging(self, address: str) -> Iterator[None]:
+        """Also ask the seeds after `address` while it has not sent the first map, because its host may be frozen."""
+        others: list[str] = []
+        if self.placement is None:
+            position = self._seeds.index(address)
+            others = (self._seeds[position + 1 :] + self._seeds[:position])[:HEDGES_MAX]
+        hedges: list[asyncio.Task[None]] = []
+
+        def start_hedge(seed: str) -> None:
+            if self.placement is None:
+                hedges.append(self._tasks(self._hedge(seed), f"shard map of {seed}"))
+
+        call_later = asyncio.get_running_loop().call_later
+        timers = [call_later(number * HEDGE_S, start_hedge, seed) for number, seed in enumerate(others, start=1)]
+        try:
+            yield
+        finally:
+            for pending in (*timers, *hedges):
+                pending.cancel()
+
+    async def _hedge(self, seed: str) -> None:
+        """Fetch a seed's map. If it is the first, move the watch to that seed. The watch itself reports failures."""
+        with suppress(*CALL_FAILURES, StopAsyncIteration):
+            async with aclosing(self._channel_to(seed, "").replies("Node", "WatchMap", node_pb2.MapRequest())) as maps:
+                shard_map = await anext(maps)
+            if self.placement is None:
+                self._install(shard_map)
+                self._restart_watch(seed)
 
     async def _choose_cluster_if_due(self) -> None:
         """Choose again after every seed has failed, because hosts may have started or joined since."""
@@ -311,10 +351,15 @@ class MapFollower:
         now = self._clock.monotonic()
         if self._watch_behind_since is None:
             self._watch_behind_since = now
-        elif now - self._watch_behind_since >= WATCH_LAG_S_MAX and self._watch is not None:
+        elif now - self._watch_behind_since >= WATCH_LAG_S_MAX:
             self._watch_behind_since = None
+            self._restart_watch()
+
+    def _restart_watch(self, address: str = "") -> None:
+        """Move the watch to `address`, or to the next node."""
+        if self._watch is not None:
             self._watch.cancel()
-            self._watch = self._tasks(self._watch_forever(), "shard map")
+            self._watch = self._tasks(self._watch_forever(address), "shard map")
 
 
 def _describe_failure(error: TenfoldError) -> str:

@@ -6,7 +6,7 @@ import pytest
 
 from tenfold.client.core.router import AVOID_BROKEN_S
 from tenfold.cluster.errors import Code, TenfoldError
-from tenfold.proto.gen import node_pb2
+from tenfold.proto.gen import meta_pb2, node_pb2
 from tests.client.fake_cluster import FakeCluster, Fault
 from tests.client.virtual_time import advance_time
 from tests.refused import refused
@@ -18,6 +18,20 @@ async def test_the_first_map_comes_from_any_node_that_answers(cluster, alive, ot
     setattr(cluster, others, {"n1", "n2", "n3"} - {alive})
     async with asyncio.timeout(0.1 if others == "down" else 5), cluster.client() as client:
         assert client.cluster_id == cluster.map.cluster_id
+
+
+@pytest.mark.parametrize("frozen", ["n1", "n2", "n3"])
+async def test_a_new_client_avoids_a_frozen_node_that_the_map_suspects(frozen):
+    cluster = FakeCluster(shards=3)
+    cluster.silent = {frozen}
+    cluster.faults = lambda node, request: Fault.HANG if node == frozen else Fault.NONE
+    next(member for member in cluster.map.members if member.node == frozen).state = meta_pb2.Member.SUSPECT
+    for shard in (1, 2, 3):
+        cluster.move_leader(shard, "n2" if frozen == "n1" else "n1")
+    async with asyncio.timeout(0.4), cluster.client() as client:
+        for shard in (1, 2, 3):
+            await client.kv.put(cluster.key_in(shard), "v")
+        assert frozen not in {client._router.any_replica(1) for _ in range(20)}
 
 
 @pytest.mark.virtual_time
