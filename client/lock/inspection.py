@@ -51,8 +51,9 @@ class Waiter:
 class LockInfo:
     """The state of a lock.
 
-    `waiters` is in the order of service and may be truncated; `waiters_count` is the full count. `delay_remaining_ms`
-    is the time for which the lock stays unavailable because its last holder lost its lease.
+    `holders` and `waiters` have at most 1,000 entries each; `holders_count` and `waiters_count` are the full counts.
+    `waiters` is in the order of service. `delay_remaining_ms` is the time for which the lock stays unavailable because
+    its last holder lost its lease.
     """
 
     name: str
@@ -62,6 +63,7 @@ class LockInfo:
     waiters: tuple[Waiter, ...]
     waiters_count: int
     delay_remaining_ms: int
+    holders_count: int = field(default=0, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +91,7 @@ def to_lock_info(state: LockState) -> LockInfo:
         waiters=tuple(map(_to_waiter, state.waiters)),
         waiters_count=max(state.waiters_count, len(state.waiters)),
         delay_remaining_ms=state.delay_remaining_ms,
+        holders_count=max(state.holders_count, len(state.holders)),
     )
 
 

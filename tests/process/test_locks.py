@@ -42,7 +42,7 @@ def test_two_processes_and_one_lock(cluster_dir):
     (lock,) = run_json(cluster_dir, "lock", "list", "--prefix", "deploy")["locks"]
     (holder,) = lock.pop("holders")
     free = {"capacity": 0, "waiters": [], "waiters_count": 0, "delay_remaining_ms": 0}
-    assert lock == {"name": "deploy", "mode": "exclusive", **free}
+    assert lock == {"name": "deploy", "mode": "exclusive", "holders_count": 1, **free}
     assert (holder["owner"], holder["token"]) == ("one", token) and 0 < holder["remaining_ms"] <= 60_000
     assert "NotHolder" in run_failing(cluster_dir, "lock", "release", "deploy", "--token", token + 1)
     assert run_text(cluster_dir, "lock", "release", "deploy", "--token", token) == "released"

@@ -60,8 +60,8 @@ def _lock_row(lock: LockInfo) -> list[Cell]:
     """Return a lock's row in the list. Of several holders, only the first is named."""
     holder_cells = [Cell("nobody"), NO_VALUE, NO_VALUE]
     if lock.holders:
-        first, *others = lock.holders
-        owner = Cell(printable(first.owner), "code", note=f"and {len(others)} more" if others else "")
+        first, others = lock.holders[0], lock.holders_count - 1
+        owner = Cell(printable(first.owner), "code", note=f"and {others} more" if others else "")
         holder_cells = [owner, number(first.token), duration_cell(first.remaining_ms / 1000)]
     return [entry_link(lock.name), Cell(lock.mode), *holder_cells, number(lock.waiters_count)]
 
@@ -85,13 +85,13 @@ def _show_lock(connection: Connection, lock: LockInfo) -> Page:
     if lock.delay_remaining_ms:
         delay = format_duration(lock.delay_remaining_ms / 1000)
         notice = f"The last holder lost its lease, so nobody gets this lock for another {delay}."
-    elif max(len(lock.holders), lock.waiters_count) > PAGE_ROWS:
+    elif max(lock.holders_count, lock.waiters_count) > PAGE_ROWS:
         notice = f"Only the first {PAGE_ROWS} holders and waiters are shown."
     return Page(
         command=connection.command_line("lock", "watch", name=lock.name),
         title=printable(lock.name),
         notice=notice,
-        facts={"Mode": lock.mode, "Holders": f"{len(lock.holders):,}", "Waiters": f"{lock.waiters_count:,}"},
+        facts={"Mode": lock.mode, "Holders": f"{lock.holders_count:,}", "Waiters": f"{lock.waiters_count:,}"},
         tables=[
             Table(("Owner", "Fencing token", "Permits", "Lease left"), holders, "Holders"),
             Table(("Owner", "Mode", "Permits", "Waited"), waiters, "Waiters, in the order of service"),

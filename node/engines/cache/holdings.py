@@ -26,7 +26,7 @@ VALUE_BYTES_MAX = 1024
 """A longer value is cached data, and not the name of a lease's holder."""
 AGGREGATE_TYPES = (b"*", b"%")
 """The first byte of an array and of a map in RESP."""
-PENDING_ENTRIES_MAX = 10_000
+PAGE_ENTRIES = 1000
 
 
 @dataclass(eq=False)
@@ -86,16 +86,20 @@ class CacheHoldings:
 
     async def expire_pending_entries(self, db: int, key: bytes, group: bytes, consumer: bytes) -> bool:
         """Make a consumer's unacknowledged stream entries look idle for ten minutes, so that others claim them."""
-        try:
-            pending = await self._run(db, b"XPENDING", key, group, b"-", b"+", b"%d" % PENDING_ENTRIES_MAX, consumer)
-        except RedisError:  # The stream or the group is gone.
-            return False
         claimed = []
-        for entry_id, _, idle_ms, _ in pending:
-            if idle_ms < LEASE_MS_MAX:  # As the minimum, it spares an entry that another consumer has just claimed.
-                options = (b"IDLE", b"%d" % LEASE_MS_MAX, b"JUSTID")
-                claimed += await self._run(db, b"XCLAIM", key, group, consumer, b"%d" % idle_ms, entry_id, *options)
-        return bool(claimed)
+        start = b"-"
+        while True:
+            try:
+                page = await self._run(db, b"XPENDING", key, group, start, b"+", b"%d" % PAGE_ENTRIES, consumer)
+            except RedisError:  # The stream or the group is gone.
+                return False
+            for entry_id, _, idle_ms, _ in page:
+                if idle_ms < LEASE_MS_MAX:  # As the minimum, it spares an entry that another consumer has just claimed.
+                    options = (b"IDLE", b"%d" % LEASE_MS_MAX, b"JUSTID")
+                    claimed += await self._run(db, b"XCLAIM", key, group, consumer, b"%d" % idle_ms, entry_id, *options)
+            if len(page) < PAGE_ENTRIES:
+                return bool(claimed)
+            start = b"(" + page[-1][0]
 
     async def _run(self, db: int, *args: bytes) -> Result:
         if db != MEMCACHED_DATABASE and self._env.is_durable(db):

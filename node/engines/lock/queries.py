@@ -109,7 +109,12 @@ def _list_locks(request: LockList, table: LockTable, now_ms: int) -> LockAnswer:
             page.next = name
             break
         budget.bytes_left -= len(name)
-        page.locks.append(_describe_lock(lock, budget, now_ms))
+        state = _describe_lock(lock, budget, now_ms)
+        if budget.bytes_left < 0 and page.locks:  # It may lack holders or waiters, for which the next page has room.
+            page.more = True
+            page.next = name
+            break
+        page.locks.append(state)
     return page
 
 

@@ -1,6 +1,7 @@
 """Watching the holder of a lock."""
 
 import asyncio
+from contextlib import AsyncExitStack
 from unittest.mock import patch
 
 import pytest
@@ -87,3 +88,22 @@ async def test_the_deadline_of_some_calls_limits_each_of_their_requests(cluster,
     await call(client, deadline_s=1)
     with pytest.raises(TenfoldError):
         await call(client, deadline_s=0.5)
+
+
+@pytest.mark.parametrize("cluster", [{"lock_list_max": 2}], indirect=True)
+async def test_a_lock_with_too_many_holders_to_list_says_how_many_it_has(client):
+    async with AsyncExitStack() as holds:
+        for number in range(3):
+            await holds.enter_async_context(client.lock.hold("jobs", mode="shared", owner=f"reader {number}"))
+        info = await client.lock.check("jobs")
+        assert (len(info.holders), info.holders_count) == (2, 3)
+
+
+@pytest.mark.parametrize("cluster", [{"scan_bytes_max": 600}], indirect=True)
+async def test_the_end_of_a_page_does_not_cut_a_lock_off(client):
+    names = [f"{{one shard}}{number}" for number in range(3)]
+    async with AsyncExitStack() as holds:
+        for name in names:
+            for number in range(4):
+                await holds.enter_async_context(client.lock.hold(name, mode="shared", owner=f"reader {number}"))
+        assert [(info.name, len(info.holders)) for info in await client.lock.list()] == [(name, 4) for name in names]

@@ -118,7 +118,12 @@ async def list_locks(
     """
     locks = await client.lock.list(prefix)
     rows = [row for info in locks for row in lock_rows(info)]
-    output.table({"locks": to_document(locks)}, COLUMNS, rows)
+    omissions = [
+        f"{info.name!r} has {info.holders_count:,} holders, of which {len(info.holders):,} are listed"
+        for info in locks
+        if info.holders_count > len(info.holders)
+    ]
+    output.table({"locks": to_document(locks)}, COLUMNS, rows, "\n".join(omissions))
 
 
 def lock_rows(info: LockInfo) -> list[tuple[object, ...]]:
