@@ -89,7 +89,7 @@ class Limits:
     feed_records_max: int = limit(20_000, 4, 32)
     feed_tail_bytes_max: int = limit(256 * KIB, 64, 4 * KIB)  # per shard, the newest records kept in memory
     watch_batch_bytes_max: int = limit(MIB, 256, 4 * KIB)
-    watches_max: int = limit(4096, 2, 64)  # per node
+    watches_max: int = limit(4096, 2, 64)  # per node, and as many again of lease listeners and of internal streams
     # raft
     tick_ms: int = limit(50, 10, 50)
     node_heartbeat_ms: int = limit(250, 50, 250)
@@ -161,7 +161,32 @@ class Limits:
     client_attempt_ms: int = limit(2000, 200, 2000)  # timeout of one attempt, after which the call is retried
     client_backoff_ms_min: int = limit(10, 1, 10)
     client_backoff_ms_max: int = limit(200, 20, 200)
-    client_watch_events_max: int = limit(1024, 1, 16)  # received and not yet taken by the caller
+    client_watch_events_max: int = limit(32_768, 1, 16)  # received and not yet taken by the caller
+
+    @property
+    def client_watch_bytes_max(self) -> int:
+        """The unread events of one watch in a client."""
+        return 16 * self.watch_batch_bytes_max
+
+    @property
+    def client_watches_bytes_max(self) -> int:
+        """The unread events of all watches of a client."""
+        return 4 * self.client_watch_bytes_max
+
+    @property
+    def watch_streams_max(self) -> int:
+        """The streams of users' watches on a node. A watch has one for each shard that it covers and the node leads."""
+        return 16 * self.watches_max
+
+    @property
+    def watch_unsent_bytes_max(self) -> int:
+        """The events that a node holds for clients that do not read them."""
+        return 128 * self.watch_batch_bytes_max
+
+    @property
+    def long_polls_max(self) -> int:
+        """The long polls of streams on a node, and again those of other services. Most call slots stay free."""
+        return self.calls_in_flight_max // 4
 
     @property
     def silence_s(self) -> float:

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 
-from tenfold.proto.gen.node_pb2 import StatusReply
+from tenfold.proto.gen.node_pb2 import LimitUse, StatusReply
 from tenfold.proto.gen.telemetry_pb2 import TelemetryReply
 
 
@@ -27,6 +27,8 @@ class Reports:
         """The chunk files in that status. Heartbeats need them too, and cannot afford the rest."""
         self.counters: dict[str, Callable[[], Mapping[str, int]]] = {}
         """Counters in that status."""
+        self.limits: dict[str, Callable[[], Iterable[LimitUse]]] = {}
+        """The use of limits, in that status and in the metrics."""
         self.telemetry: dict[str, Callable[[], TelemetryReply]] = {}
         """Details that only the readers of telemetry need, such as the dashboard."""
         self.not_ready: dict[str, Callable[[], Iterable[str]]] = {}
@@ -34,13 +36,17 @@ class Reports:
 
     def collect_status(self) -> StatusReply:
         """Return the fields and counters of all parts. A protocol that is not ready counts as `behind`."""
-        reply = StatusReply(files=self.count_files())
+        reply = StatusReply(files=self.count_files(), limits=self.collect_limits())
         for report in self.status.values():
             reply.MergeFrom(report())
         reply.behind[:] = sorted({*reply.behind, *self.protocols_not_ready()})
         for count in self.counters.values():
             reply.counters.update(count())
         return reply
+
+    def collect_limits(self) -> list[LimitUse]:
+        """Return the use of the limits of all parts."""
+        return [use for report in self.limits.values() for use in report()]
 
     def collect_telemetry(self) -> TelemetryReply:
         """Return the details of all parts."""

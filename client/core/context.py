@@ -61,6 +61,8 @@ class ClientContext:
     """Opens the connections of the Redis protocol."""
     token_dial: TokenDial | None = None
     """Has the token and the CA with which the client logs in, if it uses a token."""
+    unread_watch_bytes: int = 0
+    """The size of the events that all watches have buffered."""
 
     def deadline(self, deadline_s: float | None) -> float:
         """Convert a time limit in seconds to a time on the client's clock. None selects the client's default.

@@ -4,7 +4,7 @@ The shard map lists the cluster's members and the nodes that hold each shard's r
 number, and a `Placement` is the client's view of one map. A shard's holders are all nodes that have a replica of it,
 and its candidates are those that may be its leader, most likely first.
 
-The leader is a guess. It starts as the first voter in the map, follows the hints in NotLeader replies, and moves to the
+The leader is a guess. It starts as the first candidate, follows the hints in NotLeader replies, and moves to the
 next replica after a failure. The map may lag behind the shard's Raft group, so a hint is followed to any member. A hint
 that names a node outside the shard also triggers a fetch of the map.
 
@@ -94,6 +94,8 @@ class Router:
         self.on_moved: Callable[[frozenset[int]], None] | None = None
         """Called with the shards whose replicas a new map has changed."""
         self.watch_openings = defaultdict[int, asyncio.Semaphore](lambda: asyncio.Semaphore(WATCHES_OPENING_MAX))
+        self.client_id = 0
+        """Tells this client's watches from others' at a node. A rare duplicate only shares a send buffer."""
         self.cluster_id = b""
         self.epoch = 0
         self.first_attempt_s = math.inf
@@ -103,6 +105,7 @@ class Router:
         """Wait for the first shard map. Raises a definite TenfoldError if none arrives within `timeout_s` seconds."""
         deadline = self._clock.monotonic() + timeout_s
         await self._map.start(timeout_s)
+        self.client_id = int(self._clock.monotonic() * 1e9) % (1 << 63) + 1
         if await self._choose_tunnels(self.placement.addresses.values(), deadline - self._clock.monotonic()):
             for node in list(self._channels):  # These lead to the advertised addresses.
                 self._disconnect(node)
@@ -250,10 +253,11 @@ class Router:
     def any_replica(self, shard: int, excluding: str = "") -> str:
         """Pick a node for a stale read: one of the nearest if the client has a zone, and otherwise any.
 
-        Voters that have not just failed are preferred, then any other candidate. `excluding` is the last resort.
+        Voters that are neither silent nor avoided come first, then other candidates. `excluding` is the last resort.
         """
         candidates = self.placement.candidates[shard]
-        healthy_voters = [node for node in self.placement.voters[shard] if not self._is_avoided(node)]
+        voters = [node for node in self.placement.voters[shard] if node not in self.placement.silent_nodes]
+        healthy_voters = [node for node in voters if not self._is_avoided(node)]
         choices = (
             [node for node in healthy_voters if node != excluding]
             or [node for node in candidates if node != excluding]

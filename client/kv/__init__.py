@@ -418,7 +418,8 @@ class Kv:
         code INVALID_CURSOR. If the history since the token has been discarded, the watch raises Compacted, and
         `error.details["oldest_token"]` is the earliest position that is still available.
 
-        `deadline_s` limits the start. After that, the watch reconnects for as long as it takes.
+        `deadline_s` limits the start. After that, the watch reconnects for as long as it takes, unless a node
+        keeps refusing it because of a limit on watches. It then fails with the code OVERLOADED.
         """
         if (key is None) == (prefix is None):
             raise invalid("key", "pass exactly one of `key` and `prefix`")

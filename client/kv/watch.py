@@ -1,6 +1,6 @@
 """Watch a range of keys. The changes of each shard arrive in log order, with no gaps and no duplicates.
 
-A task per shard follows that shard's leader (see `core/shard_stream.py`) and feeds one bounded queue. A shard
+A task per shard follows that shard's leader (see `core/shard_stream.py`) and fills `watch_buffer.py`. A shard
 keeps only its recent changes. Its *floor* is the log index up to which it has discarded them. A *position* says how
 far one shard's changes have been read. A *token* is a string that encodes the positions of all watched shards, and
 lets a later watch resume from there.
@@ -16,7 +16,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import NamedTuple, Self
+from typing import Self
 
 from tenfold.client.core.context import ClientContext
 from tenfold.client.core.cursor import FeedPosition, decode_token, encode_token, query_hash
@@ -24,9 +24,13 @@ from tenfold.client.core.retry import classify_failure
 from tenfold.client.core.shard_stream import follow_changes
 from tenfold.client.core.sync_wrapper import BlockingIterator, Loop, SyncWrapper, blocking
 from tenfold.client.core.tasks import cancel_and_wait
+from tenfold.client.kv.watch_buffer import BufferedEvent, WatchBuffer, buffered_size
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.local.lost_shards import name_shards
 from tenfold.proto.gen import kv_pb2
+
+REFUSED_S_MAX = 5.0
+"""How long a watch waits for a node at its limit to free a place, as it does when the leaders spread out again."""
 
 
 class Change(StrEnum):
@@ -45,14 +49,6 @@ TokenParts = tuple[bytes, int, tuple[tuple[int, FeedPosition], ...]]
 
 Every event carries them, and they are encoded only if the token is read.
 """
-
-
-class ShardUpdate(NamedTuple):
-    """A new position in one shard, and the event that led to it, if any."""
-
-    shard: int
-    position: FeedPosition
-    event: kv_pb2.KvEvent | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,9 +81,12 @@ class Watch:
 
     Use it with `async with`, or call `start` and `stop`. Iterating also starts it. Only one task may iterate.
 
-    Once started, the watch reconnects indefinitely after failovers and network errors. It ends only with an error that
+    Once started, the watch reconnects indefinitely after failovers and network errors. It ends with an error that
     no retry can fix, such as Compacted or the code WRONG_CLUSTER. The details of Compacted contain `floors`, the log
     index up to which each affected shard has discarded its history, and `oldest_token`, which every shard accepts.
+
+    It also ends, with the code OVERLOADED, if a node keeps refusing it because of a limit on watches. That takes five
+    seconds, or half of the deadline if that is less. A new watch can resume from `token`.
     """
 
     def __init__(
@@ -107,6 +106,7 @@ class Watch:
         context.check_deadline(deadline_s)
         self._context = context
         self._deadline_s = context.deadline_s if deadline_s is None else deadline_s
+        self.is_for_user = False  # A node sets this if it watches on behalf of a client, whose limits then apply.
         self._range = (start, end)
         self._query_hash = query_hash(start, end)
         self._positions: dict[int, FeedPosition | None] = dict.fromkeys(shards)
@@ -118,10 +118,7 @@ class Watch:
                     Code.INVALID_CURSOR, "token: belongs to a watch on different shards; start a new watch without it"
                 )
             self._positions.update(resumed)
-        queue_size = context.limits.client_watch_events_max
-        self._updates: asyncio.Queue[ShardUpdate | TenfoldError | None] = asyncio.Queue(queue_size)
-        """The updates and errors of all shards. `stop` queues None, to wake a task that is waiting for an event."""
-        self._stop_count = 0  # tells a waiting task whether a queued None comes from a `stop` during its wait
+        self._buffer = WatchBuffer(context)  # `stop` replaces it.
         self._started: dict[int, asyncio.Future[None]] = {}
         """By shard: done once its leader has confirmed the starting position, or reported it as discarded."""
         self._streams: list[asyncio.Task[None]] = []  # one `_follow` task per shard
@@ -145,7 +142,7 @@ class Watch:
         """Start the watch and wait until every shard has confirmed its starting position.
 
         Fails with the code NOT_LEADER if a shard does not confirm within the watch's deadline. Raises Compacted if the
-        history since the token has been discarded.
+        history since the token has been discarded, and fails with the code OVERLOADED if a node has too many watches.
         """
         self._context.tasks.require_loop()
         if self._started:
@@ -186,10 +183,8 @@ class Watch:
         streams = self._streams
         self._streams = []
         self._started = {}
-        while not self._updates.empty():
-            self._updates.get_nowait()
-        self._stop_count += 1
-        self._updates.put_nowait(None)
+        self._buffer.close()
+        self._buffer = WatchBuffer(self._context)
         await cancel_and_wait(streams)  # This comes last, so that a cancellation leaves the watch stopped.
 
     async def __aenter__(self) -> Self:
@@ -210,21 +205,14 @@ class Watch:
         """
         if self._stream_error is None:
             await self.start()
-        stops_before = self._stop_count
-        while self._stream_error is None:
-            with self._context.tasks.until_closed():
-                update = await self._updates.get()
-            if update is None:
-                if self._stop_count > stops_before:
-                    raise StopAsyncIteration
-                continue  # That `stop` came before this call.
-            if isinstance(update, TenfoldError):
-                self._stream_error = update
-                break
-            shard, position, event = update
-            self._positions[shard] = position
-            if event is not None:
+            buffered = await self._buffer.take()
+            if buffered is None:
+                raise StopAsyncIteration
+            if isinstance(buffered, BufferedEvent):
+                self._positions[buffered.shard] = buffered.position
+                event = buffered.event
                 return WatchEvent(_CHANGES[event.kind], event.key, event.value, event.version, self._token_parts())
+            self._stream_error = buffered
         if self._final_error is None:
             self._final_error = await self._add_all_floors(self._stream_error)
         raise self._final_error
@@ -236,28 +224,73 @@ class Watch:
         floor.
         """
         started = self._started[shard]
-        changes = follow_changes(self._context, "kv", parse_event, shard, self._range, self._positions[shard])
+        buffer = self._buffer
+        position = self._positions[shard]
         try:
-            async with aclosing(changes):
-                async for position, event in changes:
-                    if not started.done():
-                        # A watch without a token starts at the position that the leader reports first.
-                        if self._positions[shard] is None:
-                            self._positions[shard] = position
-                        started.set_result(None)
-                    await self._updates.put(ShardUpdate(shard, position, event))
+            is_owed_room = False
+            while True:
+                position, drained = await self._fill_buffer(shard, position, is_owed_room=is_owed_room)
+                await drained.wait()
+                is_owed_room = True
         except Exception as failure:
             error, _ = classify_failure(failure)
             if error.code is Code.COMPACTED:
                 self._floors[shard] = int(str(error.details["floor"]))  # `str` only because details are typed `object`.
             if started.done():  # `start` no longer waits for this shard, so the iterating task gets the error.
-                await self._updates.put(error)
+                buffer.add_error(error)
+                if error.code is Code.OVERLOADED:
+                    self._release_places()
             elif error.code is Code.COMPACTED:
                 started.set_result(None)  # `start` raises one error for all compacted shards.
             else:
                 started.set_exception(error)
             if not isinstance(failure, TenfoldError):  # It is a bug, so the loop's exception handler gets it too.
                 raise
+
+    def _release_places(self) -> None:
+        """End the other streams of a refused watch, so that another watch can continue in its place."""
+        if all(started.done() for started in self._started.values()):  # Otherwise `start` still waits for them.
+            for stream in self._streams:
+                if stream is not asyncio.current_task():
+                    stream.cancel()
+
+    async def _fill_buffer(
+        self, shard: int, position: FeedPosition | None, *, is_owed_room: bool
+    ) -> tuple[FeedPosition | None, asyncio.Event]:
+        """Buffer a shard's events after `position` until the buffer stays full, and then close the stream.
+
+        Returns the position reached, and an event that is set when the buffer has drained. With `is_owed_room`, the
+        first event is buffered in any case, so that busier shards cannot keep this one out.
+        """
+        started = self._started[shard]
+        buffer = self._buffer
+        refused_s_max = min(REFUSED_S_MAX, self._deadline_s / 2)
+        changes = follow_changes(
+            self._context,
+            "kv",
+            parse_event,
+            shard,
+            self._range,
+            position,
+            refused_s_max=refused_s_max,
+            is_for_user=self.is_for_user,
+        )
+        async with aclosing(changes):
+            async for next_position, event in changes:
+                if not started.done():
+                    started.set_result(None)
+                if event is not None:
+                    size = buffered_size(event)
+                    if not is_owed_room and not buffer.has_room(size):
+                        drained = buffer.next_drain()
+                        if not await buffer.drains_soon(drained):
+                            return position, drained
+                    is_owed_room = False
+                    buffer.add(BufferedEvent(shard, next_position, event, size))
+                elif not buffer.advance(shard, next_position):  # The caller has all events before this position.
+                    self._positions[shard] = next_position
+                position = next_position
+        raise AssertionError("the changes end only with an error")
 
     async def _add_all_floors(self, error: TenfoldError) -> TenfoldError:
         """Extend a Compacted error with the floors of all affected shards. Other errors are returned unchanged.

@@ -45,6 +45,11 @@ def _cluster() -> Rows:
         ("A cluster has at most {} nodes.", _count(DEFAULT.nodes_max)),
         ("A cluster has at most {} shards. The number is fixed when it is created.", _count(DEFAULT.shards_max)),
         ("A node accepts at most {} Python clients, or fewer if `ulimit -Hn` is low.", _count(DEFAULT.callers_max)),
+        (
+            "A node holds {} long polls of Python stream readers, one for each partition. Further ones retry.",
+            _count(DEFAULT.long_polls_max),
+        ),
+        ("It also holds {} long polls of queues and other services.", _count(DEFAULT.long_polls_max)),
         ("A request contains at most {}.", _size(DEFAULT.request_bytes_max)),
         ("A request's deadline is at most {}.", _ms(DEFAULT.deadline_ms_max)),
         ("A Python client has at most {} operations queued or in flight.", _count(DEFAULT.client_queue_ops_max)),
@@ -62,7 +67,14 @@ def _keys() -> Rows:
         ("A TTL is at most {}.", _ms(DEFAULT.ttl_ms_max)),
         ("A batch contains at most {} operations for one shard.", _count(DEFAULT.batch_ops_max)),
         ("A transaction contains at most {} operations.", _count(DEFAULT.transaction_ops_max)),
-        ("A node serves at most {} watches.", _count(DEFAULT.watches_max)),
+        ("A node serves at most {} watches, of keys, prefixes or locks.", _count(DEFAULT.watches_max)),
+        ("They cover at most {} shards in all, counting those that the node leads.", _count(DEFAULT.watch_streams_max)),
+        (
+            "A node holds {} of events for clients that do not read, and then one more reply for each.",
+            _size(DEFAULT.watch_unsent_bytes_max),
+        ),
+        ("A watch buffers {} of unread events in the client, and then pauses.", _size(DEFAULT.client_watch_bytes_max)),
+        ("All watches of a client buffer {}, and then one event each.", _size(DEFAULT.client_watches_bytes_max)),
         ("A shard keeps at most {} changes from which a watch can resume.", _count(DEFAULT.feed_records_max)),
         ("Those changes take at most {}.", _size(DEFAULT.feed_bytes_max)),
     ]
@@ -79,6 +91,7 @@ def _locks() -> Rows:
         ("A lock has at most {} waiters.", _count(DEFAULT.lock_waiters_max)),
         ("A semaphore has at most {} permits.", _count(DEFAULT.lock_permits_max)),
         ("One call acquires at most {} locks.", _count(DEFAULT.lock_group_max)),
+        ("A node notifies {} leases of grants and losses. Further ones poll.", _count(DEFAULT.watches_max)),
         ("A shard stores at most {} locks.", _count(DEFAULT.locks_max)),
         ("A shard remembers a lock's highest fencing token for {} after its last use.", _ms(DEFAULT.fence_expiry_ms)),
     ]
@@ -341,7 +354,8 @@ def _redis() -> Rows:
     request_bytes = _constant("tenfold.node.protocols.redis.stream.REQUEST_BYTES_MAX")
     whole_mib = request_bytes - request_bytes % 2**20  # The rest is for the protocol's framing.
     script_commands = _count("tenfold.node.engines.cache.scripting.runner.MANY_COMMANDS")
-    unsent = _size("tenfold.node.protocols.redis.connection.UNSENT_MESSAGE_BYTES_MAX")
+    unsent = _size("tenfold.node.protocols.redis.slow_subscribers.UNSENT_MESSAGE_BYTES_MAX")
+    all_unsent = _size("tenfold.node.protocols.redis.slow_subscribers.TOTAL_UNSENT_BYTES_MAX")
     return [
         ("There are {} databases, numbered from 0.", _count("tenfold.client.cache.DATABASES")),
         ("A command carries at most {} of arguments.", _size(whole_mib)),
@@ -354,6 +368,7 @@ def _redis() -> Rows:
             _size("tenfold.node.engines.cache.scripting.runner.MEMORY_BYTES_MAX"),
         ),
         ("A subscriber is disconnected when it falls {} behind.", unsent),
+        ("If a node's subscribers are {} behind in all, it disconnects the slowest.", all_unsent),
     ]
 
 

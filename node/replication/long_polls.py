@@ -16,6 +16,7 @@ from typing import NamedTuple
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node.replication.slices import TimeSlices
 from tenfold.node.replication.state_machine.interface import Answer
+from tenfold.proto.gen.node_pb2 import LimitUse
 
 RESERVATION_S = 0.05
 """How long an item stays reserved for a consumer that was woken for it."""
@@ -54,9 +55,13 @@ class PollQueue:
 class LongPollLimit:
     """Limits the long polls in all shards of a node, because each one occupies a slot for concurrent calls."""
 
-    def __init__(self, maximum: int) -> None:
+    def __init__(self, maximum: int, name: str = "long_polls") -> None:
         self.maximum = maximum
         self.available = maximum
+        self._name = name
+
+    def usage(self) -> LimitUse:
+        return LimitUse(name=self._name, used=self.maximum - self.available, maximum=self.maximum)
 
 
 class LongPolls:

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from tenfold.node.replication.state_machine.feed import Event, Feed
 
@@ -80,6 +80,10 @@ class Watches:
         self._to_wake: dict[Watch, None] = {}
         self._feed_advanced = False  # Since the last progress notification.
         self._timer: asyncio.TimerHandle | None = None  # For the next progress notification.
+        self.is_progress_due: Callable[[float, int], bool] = lambda waited_s, reported_index: True
+        """Can postpone a progress notification, given the time since the last one and the index that it reported."""
+        self._changed_index = self._reported_index = 0
+        self._waited_s = 0.0
         self._has_indexed_records = False  # A timer will have the feed forget them.
 
     def __len__(self) -> int:
@@ -128,6 +132,7 @@ class Watches:
         if not self._watches:
             return
         self._feed_advanced = True
+        self._changed_index = index
         for service, changes in changes_by_service:
             if service in self._prefix_lengths:
                 keys = sorted([key for key, _ in changes])
@@ -175,8 +180,14 @@ class Watches:
 
     def _notify_progress(self) -> None:
         """Wake the watches that want a progress notification."""
+        self._waited_s += PROGRESS_S
+        if not self.is_progress_due(self._waited_s, self._reported_index):
+            self._timer = asyncio.get_running_loop().call_later(PROGRESS_S, self._notify_progress)
+            return
         self._timer = None
         self._feed_advanced = False
+        self._reported_index = self._changed_index
+        self._waited_s = 0.0
         for watch in self._watches:
             if watch.wants_progress:
                 watch.progress_due = True

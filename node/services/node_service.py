@@ -16,9 +16,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import aclosing
+from contextlib import AsyncExitStack, aclosing
 from functools import partial
 from typing import Protocol
+
+from xxhash import xxh3_64_intdigest
 
 from tenfold.cluster.errors import UNHEALTHY, Code, TenfoldError, invalid
 from tenfold.cluster.limits import Limits
@@ -42,6 +44,7 @@ from tenfold.node.services.admin import AdminService
 from tenfold.node.services.base import FencedService, LeaderRunService, ShardService, WatchableService
 from tenfold.node.services.native_hook import NativeHook
 from tenfold.node.services.relay import Relay
+from tenfold.node.services.watch_limits import WatchLimits
 from tenfold.proto.gen import entry_pb2, meta_pb2, node_pb2
 
 DEFAULT_WATCHED_SERVICE = "kv"
@@ -124,7 +127,7 @@ class NodeService:
         self._guard = guard
         self._relay = relay
         self._cache = cache
-        self._watch_count = 0
+        self._watch_limits = WatchLimits(limits)
         self._watchable = {name: service for name, service in services.items() if isinstance(service, WatchableService)}
         self._leader_run_services = {
             name
@@ -396,32 +399,38 @@ class NodeService:
         needs the right to watch the range, and receives only the keys that it may read.
         """
         request.capability = request.capability or DEFAULT_WATCHED_SERVICE
-        self._watch_count += 1  # A refused watch counts too until it ends. `_admit_watch` compares with the limit.
+        if not request.client_id and context.origin is not None:  # Its connection identifies a released client.
+            request.client_id = xxh3_64_intdigest(context.origin.client.encode())
         try:
-            self._admit_watch(request)
-            if (credential := self._credentials.restricting(context.identity)) is not None:
-                check_watch(credential, request)
-            if request.relay_to in ("", self._relay.node):
-                replica = self._shards.lookup(request.shard, request.shard_version)
-                after_index = await self._confirm_start(replica, request)
-                yield node_pb2.WatchReply(index=after_index)
-                replies = self._stream_changes(replica, request, after_index)
-            else:
-                replies = self._relay.watch(request)
-            async with aclosing(replies):
-                async for reply in replies:
+            self._check_watch(request, context)
+            async with AsyncExitStack() as stack:
+                if request.relay_to in ("", self._relay.node):
+                    replica = self._shards.lookup(request.shard, request.shard_version)
+                    if not replica.leading:  # Only the leader's limits matter, so this comes first.
+                        raise TenfoldError(Code.NOT_LEADER)
+                    stack.enter_context(self._watch_limits.admit(request))
+                    after_index = await self._confirm_start(replica, request)
+                    yield node_pb2.WatchReply(index=after_index)
+                    replies = self._stream_changes(replica, request, after_index)
+                else:
+                    stack.enter_context(self._watch_limits.admit(request))
+                    replies = self._relay.watch(request)
+                async for reply in await stack.enter_async_context(aclosing(replies)):
                     credential = self._credentials.restricting(context.identity)  # It may have been revoked.
                     if credential is not None and request.capability == "kv":
                         filter_key_events(credential, reply)
-                    yield reply
+                    size = reply.ByteSize()
+                    self._watch_limits.add_unsent(request.client_id, size)
+                    try:
+                        yield reply
+                    finally:
+                        self._watch_limits.add_unsent(request.client_id, -size)
                     if reply.code:  # The target of a relayed watch has ended it.
                         return
             # The changes end only when the node is stopping or the replica no longer leads.
             raise TenfoldError(Code.SHUTTING_DOWN if self.draining else Code.NOT_LEADER)
         except TenfoldError as error:
             yield self._final_watch_reply(request.shard, error)
-        finally:
-            self._watch_count -= 1
 
     def _final_watch_reply(self, shard: int, error: TenfoldError) -> node_pb2.WatchReply:
         """Return the reply that ends a watch: the error, a leader hint, and for COMPACTED the feed's floor."""
@@ -433,14 +442,15 @@ class NodeService:
             lost_peers=self._lost_peers() if error.code in NO_PROGRESS_CODES else (),
         )
 
-    def _admit_watch(self, request: node_pb2.WatchRequest) -> None:
-        """Raise TenfoldError if the node has too many watches, or the request's cluster or service is wrong."""
-        if self._watch_count > self._limits.watches_max:
-            raise TenfoldError(Code.OVERLOADED, f"more than {self._limits.watches_max} watches on this node")
+    def _check_watch(self, request: node_pb2.WatchRequest, context: CallContext) -> None:
+        """Raise TenfoldError if the request's cluster or service is wrong, or the caller lacks the right."""
         if request.cluster_id and request.cluster_id != self._map.current.cluster_id:
             raise TenfoldError(Code.WRONG_CLUSTER)
         if request.capability not in self._watchable:
             raise TenfoldError(Code.UNKNOWN_CAPABILITY, f"capability: {request.capability!r} does not support watches")
+        if (credential := self._credentials.restricting(context.identity)) is not None:
+            check_watch(credential, request)
+            request.internal = False
 
     async def _confirm_start(self, replica: Replica, request: node_pb2.WatchRequest) -> int:
         """Return the index after which a watch begins. Raises COMPACTED if the feed has dropped later changes."""
@@ -478,11 +488,15 @@ class NodeService:
         backlog = range(after_index + 1, feed.last_index + 1)
         watch = replica.watches.add(request.capability, request.start, request.end, backlog)
         watch.wants_progress = not request.without_progress
+        replica.watches.is_progress_due = partial(self._watch_limits.is_progress_due, feed)
         try:
             while True:
                 await self._slices.turn()  # One entry can wake thousands of watches.
                 if not replica.leading or replica.core.term != term or self.draining:
                     return
+                if watch.unread and not self._watch_limits.has_room(request.client_id):
+                    await self._watch_limits.wait_for_room(request.client_id)
+                    continue
                 if watch.unread:
                     reply = self._read_page(replica, watch)
                 else:
@@ -508,6 +522,11 @@ class NodeService:
         return node_pb2.WatchReply(index=resume_index, events=events)
 
     # -- this node -----------------------------------------------------------------------------------------------------
+
+    def limit_usage(self) -> list[node_pb2.LimitUse]:
+        """Report the use of the limits on watches and on the services' long polls."""
+        polls = [service.long_poll_limit for service in self._services.values() if hasattr(service, "long_poll_limit")]
+        return [*self._watch_limits.usage(), *(limit.usage() for limit in polls)]
 
     async def watch_map(self, request: node_pb2.MapRequest, context: CallContext) -> AsyncIterator[meta_pb2.ShardMap]:
         """Stream the shard map: at once if it is newer than `above_epoch`, and then after every change."""

@@ -240,6 +240,8 @@ class WatchRequest(_message.Message):
     CAPABILITY_FIELD_NUMBER: _builtins.int
     RELAY_TO_FIELD_NUMBER: _builtins.int
     WITHOUT_PROGRESS_FIELD_NUMBER: _builtins.int
+    CLIENT_ID_FIELD_NUMBER: _builtins.int
+    INTERNAL_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     shard: _builtins.int
     shard_version: _builtins.int
@@ -255,6 +257,12 @@ class WatchRequest(_message.Message):
     """as in CallRequest"""
     without_progress: _builtins.bool
     """send no periodic replies without events; the client can recover from Compacted"""
+    client_id: _builtins.int
+    """Releases up to 0.11.0 neither send nor read the following fields.
+    the same in all watches of a client, which share its part of the node's send buffers
+    """
+    internal: _builtins.bool
+    """a watch of a node itself, which does not count against the limit on users' watches"""
     def __init__(
         self,
         *,
@@ -268,10 +276,12 @@ class WatchRequest(_message.Message):
         capability: _builtins.str = ...,
         relay_to: _builtins.str = ...,
         without_progress: _builtins.bool = ...,
+        client_id: _builtins.int = ...,
+        internal: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["after_index", b"after_index", "capability", b"capability", "cluster_id", b"cluster_id", "end", b"end", "from_now", b"from_now", "relay_to", b"relay_to", "shard", b"shard", "shard_version", b"shard_version", "start", b"start", "without_progress", b"without_progress"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after_index", b"after_index", "capability", b"capability", "client_id", b"client_id", "cluster_id", b"cluster_id", "end", b"end", "from_now", b"from_now", "internal", b"internal", "relay_to", b"relay_to", "shard", b"shard", "shard_version", b"shard_version", "start", b"start", "without_progress", b"without_progress"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -541,6 +551,34 @@ class ReplicaStatus(_message.Message):
 Global___ReplicaStatus: _TypeAlias = ReplicaStatus  # noqa: Y015
 
 @_typing.final
+class LimitUse(_message.Message):
+    """How much of one of a node's limits is in use."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    USED_FIELD_NUMBER: _builtins.int
+    MAXIMUM_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """a plural noun, such as "watches" """
+    used: _builtins.int
+    maximum: _builtins.int
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        used: _builtins.int = ...,
+        maximum: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["maximum", b"maximum", "name", b"name", "used", b"used"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LimitUse: _TypeAlias = LimitUse  # noqa: Y015
+
+@_typing.final
 class StatusReply(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -608,6 +646,7 @@ class StatusReply(_message.Message):
     RESET_OBSTACLE_FIELD_NUMBER: _builtins.int
     BACKLOGS_FIELD_NUMBER: _builtins.int
     DISCARDED_FIELD_NUMBER: _builtins.int
+    LIMITS_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     incarnation: _builtins.int
     address: _builtins.str
@@ -658,6 +697,10 @@ class StatusReply(_message.Message):
     def discarded(self) -> _containers.RepeatedCompositeFieldContainer[Global___DiscardedMessages]:
         """likewise"""
 
+    @_builtins.property
+    def limits(self) -> _containers.RepeatedCompositeFieldContainer[Global___LimitUse]:
+        """Releases up to 0.11.0 do not say."""
+
     def __init__(
         self,
         *,
@@ -685,10 +728,11 @@ class StatusReply(_message.Message):
         reset_obstacle: _builtins.str = ...,
         backlogs: _abc.Iterable[Global___Backlog] | None = ...,
         discarded: _abc.Iterable[Global___DiscardedMessages] | None = ...,
+        limits: _abc.Iterable[Global___LimitUse] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["last_stall", b"last_stall"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "backlogs", b"backlogs", "behind", b"behind", "clock_trouble", b"clock_trouble", "counters", b"counters", "cpu_seconds", b"cpu_seconds", "degraded_objects", b"degraded_objects", "discarded", b"discarded", "epoch", b"epoch", "files", b"files", "incarnation", b"incarnation", "last_stall", b"last_stall", "log_bytes", b"log_bytes", "lost", b"lost", "lost_peers", b"lost_peers", "missing_files", b"missing_files", "node", b"node", "peers_up", b"peers_up", "pid", b"pid", "postgres_trouble", b"postgres_trouble", "replicas", b"replicas", "reset_obstacle", b"reset_obstacle", "resident_bytes", b"resident_bytes", "trouble", b"trouble"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "backlogs", b"backlogs", "behind", b"behind", "clock_trouble", b"clock_trouble", "counters", b"counters", "cpu_seconds", b"cpu_seconds", "degraded_objects", b"degraded_objects", "discarded", b"discarded", "epoch", b"epoch", "files", b"files", "incarnation", b"incarnation", "last_stall", b"last_stall", "limits", b"limits", "log_bytes", b"log_bytes", "lost", b"lost", "lost_peers", b"lost_peers", "missing_files", b"missing_files", "node", b"node", "peers_up", b"peers_up", "pid", b"pid", "postgres_trouble", b"postgres_trouble", "replicas", b"replicas", "reset_obstacle", b"reset_obstacle", "resident_bytes", b"resident_bytes", "trouble", b"trouble"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from tenfold.client.cli.cluster.limits_view import limits_document, limits_text
 from tenfold.client.cli.cluster.node_control import warn_about_killed, warn_about_start
 from tenfold.client.cli.cluster.options import (
     USUAL_REPLICAS_HELP,
@@ -462,6 +463,7 @@ async def status(
         **view.moves_document(driver),
         "degraded_objects": view.degraded_objects_document(statuses),
         "deliveries": view.deliveries_document(statuses),
+        "limits": limits_document(statuses),
         "nodes": [view.node_document(node, members.get(node.node), statuses) for node in statuses],
     }
     if cluster.is_local and not any(node.pid for node in statuses):
@@ -481,6 +483,7 @@ async def status(
             *(view.stalls_text(statuses) if verbose else ()),
             *view.degraded_objects_text(statuses),
             *view.deliveries_text(statuses),
+            *limits_text(statuses),
             *view.faults_text(faults),
             *(leaderless_text(shard_map, statuses) if shard_map is not None else ()),
             *describe_disagreements(disagreements),

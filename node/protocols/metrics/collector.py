@@ -45,6 +45,7 @@ class NodeCollector:
         yield from _peer_metrics(node)
         yield from _storage_metrics(node)
         yield from _delivery_metrics(node)
+        yield from _limit_metrics(node)
         yield _fault_metric(node)
 
 
@@ -139,6 +140,13 @@ def _delivery_metrics(node: Node) -> Iterator[Metric]:
     discarded = {(str(messages.shard), messages.destination): messages.count for messages in status.discarded}
     help_text = "Messages whose destination did not exist."
     yield _counter("deliveries_discarded", help_text, discarded, ["shard", "destination"])
+
+
+def _limit_metrics(node: Node) -> Iterator[Metric]:
+    """Yield the use and the size of the limits on watches, long polls and buffers."""
+    uses = node.reports.collect_limits()
+    yield _gauge("limit_used", "How much of a limit is in use.", {(use.name,): use.used for use in uses}, ["limit"])
+    yield _gauge("limit_maximum", "The size of a limit.", {(use.name,): use.maximum for use in uses}, ["limit"])
 
 
 def _fault_metric(node: Node) -> Metric:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 from functools import cached_property
 
 from tenfold.cluster.access.credential import Credential
-from tenfold.cluster.limits import DEFAULT, MIB
+from tenfold.cluster.limits import DEFAULT
 from tenfold.node.access.revocation import RevocationWatch
 from tenfold.node.access.table import OWNER_NAMES, secrets_match
 from tenfold.node.engines.cache.commands.spec import Command
@@ -28,12 +28,11 @@ from tenfold.node.protocols.redis.channels import Channels
 from tenfold.node.protocols.redis.errors import wrong_password
 from tenfold.node.protocols.redis.monitors import Monitors
 from tenfold.node.protocols.redis.muting import Muting
-from tenfold.node.protocols.redis.stream import RespStream, log
+from tenfold.node.protocols.redis.slow_subscribers import SlowSubscribers
+from tenfold.node.protocols.redis.stream import RespStream
 from tenfold.node.protocols.redis.tally import CommandTally
 from tenfold.node.protocols.redis.tracker import Tracker
 
-UNSENT_MESSAGE_BYTES_MAX = 32 * MIB
-"""A subscriber is disconnected if it falls this far behind."""
 EARLIER_REPLIES_POLL_S = 0.001
 SERIAL_STEP_NS = 100_000
 """The serial number in a client's id follows the clock in steps of this length, so a restart cannot repeat one."""
@@ -56,6 +55,7 @@ class Clients:
         self.started_at = engine.env.monotonic()
         self.run_id = engine.env.random.randbytes(20).hex()
         self.monitors = Monitors()
+        self.slow_subscribers = SlowSubscribers()
         self.closed_totals: Counter[str] = Counter()
         """The sums of `Connection.totals` over the connections that have ended, plus the native commands."""
         self.rate_sample = (self.started_at, 0)
@@ -161,6 +161,7 @@ class Connection:
         self.clients.connections.pop(self.id, None)
         if self.tracker is not None:
             self.clients.on_tracker_disconnected(self, self.tracker)
+        self.clients.slow_subscribers.forget(self.stream.transport)
         self.stop_tracking()
         self.clients.closed_totals.update(self.totals())
         self._revocation.follow(None)
@@ -260,9 +261,10 @@ class Connection:
 
         It follows the outstanding replies, unless it is urgent.
         """
-        if self.stream.transport.get_write_buffer_size() > UNSENT_MESSAGE_BYTES_MAX:
-            log.warning("closed the connection of a subscriber that does not read", bytes=UNSENT_MESSAGE_BYTES_MAX)
-            self.stream.transport.abort()
-            return
+        transport = self.stream.transport
+        if unsent_bytes := transport.get_write_buffer_size():
+            self.clients.slow_subscribers.note_unsent(transport, unsent_bytes)
+            if transport.is_closing():
+                return
         (self.stream.replies.appendleft if is_urgent else self.stream.replies.append)(message)
         self.stream.schedule_flush()

@@ -109,6 +109,7 @@ class RedisServer:
     def __init__(self, host: EngineHost, client: Client) -> None:
         engine = self.engine = CacheEngine(host)
         self.clients = Clients(engine, host.node.request_hook("redis"))
+        host.node.reports.limits["redis"] = lambda: [self.clients.slow_subscribers.usage()]
         self.channels = Channels(engine.env.monotonic)
         self.publishers = Publishers(engine, self.channels, self.clients.run_id.encode())
         self.channels.on_use = self.publishers.start

@@ -103,7 +103,9 @@ async def watch(client: Client, request: api.WatchRequest) -> AsyncIterator[api.
         raise invalid("target", "set either key or prefix")
     key = request.key if request.HasField("key") else None
     prefix = request.prefix if request.HasField("prefix") else None
-    async with client.kv.watch(key, prefix=prefix, token=request.resume_token or None) as changes:
+    changes = client.kv.watch(key, prefix=prefix, token=request.resume_token or None)
+    changes.is_for_user = True
+    async with changes:
         yield api.WatchResponse(kind=api.WatchResponse.STARTED, resume_token=changes.token)
         async for event in changes:
             entry = _entry(event.key, event.value, event.version)

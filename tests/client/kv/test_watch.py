@@ -258,7 +258,7 @@ async def test_a_watch_that_ended_with_compacted_opens_no_more_streams(client, m
     opened = []
     has_started = asyncio.Event()
 
-    async def fall_behind(*arguments):
+    async def fall_behind(*arguments, **_):
         opened.append(arguments)
         yield FeedPosition(after=1, skip=0), None
         await has_started.wait()

@@ -73,11 +73,11 @@ async def test_stop_finishes_calls_and_ends_streams_at_once(server, channel, nod
 
 async def test_streams_over_the_limit_are_rejected(serve, connect):
     channel = connect((await serve(callers_max=3, watches_max=1, nodes_max=1)).port)
-    streams = [channel.replies("Node", "Watch", node_pb2.WatchRequest(after_index=1 << 60)) for _ in range(9)]
-    for stream in streams[:8]:
+    streams = [channel.replies("Node", "Watch", node_pb2.WatchRequest(after_index=1 << 60)) for _ in range(26)]
+    for stream in streams[:25]:  # 3 for clients, 18 for watches and 4 for the peer
         await anext(stream)
     with refused(Code.OVERLOADED):
-        await anext(streams[8])
+        await anext(streams[25])
     for stream in streams:
         await stream.aclose()
 

@@ -52,10 +52,11 @@ async def test_an_error_without_a_code_is_one_that_the_request_can_get(kafka, mo
 
 
 async def test_metadata_does_not_report_an_unreadable_catalog_as_empty(kafka, monkeypatch):
-    async def time_out():
+    async def time_out(*_):
         raise TenfoldError(Code.DEADLINE_EXCEEDED, "no leader")
 
     monkeypatch.setattr(kafka.broker.topics, "read", time_out)
+    monkeypatch.setattr(kafka.broker.topics, "look_up", time_out)
     assert await kafka.error(ApiKey.METADATA, topics=[{"name": "in"}]) == ErrorCode.leader_not_available
     with pytest.raises(ConnectionError):
         await kafka.call(ApiKey.METADATA, topics=None)
