@@ -179,6 +179,11 @@ class Limits:
         return 16 * self.watches_max
 
     @property
+    def all_watch_streams_max(self) -> int:
+        """Those streams, the lease listeners and the streams of the nodes' own watches together."""
+        return self.watch_streams_max + 2 * self.watches_max
+
+    @property
     def watch_unsent_bytes_max(self) -> int:
         """The events that a node holds for clients that do not read them."""
         return 128 * self.watch_batch_bytes_max

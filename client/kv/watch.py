@@ -24,7 +24,7 @@ from tenfold.client.core.retry import classify_failure
 from tenfold.client.core.shard_stream import follow_changes
 from tenfold.client.core.sync_wrapper import BlockingIterator, Loop, SyncWrapper, blocking
 from tenfold.client.core.tasks import cancel_and_wait
-from tenfold.client.kv.watch_buffer import BufferedEvent, WatchBuffer, buffered_size
+from tenfold.client.kv.watch_buffer import ShardUpdate, WatchBuffer, buffered_size
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.local.lost_shards import name_shards
 from tenfold.proto.gen import kv_pb2
@@ -205,14 +205,14 @@ class Watch:
         """
         if self._stream_error is None:
             await self.start()
-            buffered = await self._buffer.take()
-            if buffered is None:
+            update = await self._buffer.take()
+            if update is None:
                 raise StopAsyncIteration
-            if isinstance(buffered, BufferedEvent):
-                self._positions[buffered.shard] = buffered.position
-                event = buffered.event
+            if isinstance(update, ShardUpdate):
+                self._positions[update.shard] = update.position
+                event = update.event
                 return WatchEvent(_CHANGES[event.kind], event.key, event.value, event.version, self._token_parts())
-            self._stream_error = buffered
+            self._stream_error = update
         if self._final_error is None:
             self._final_error = await self._add_all_floors(self._stream_error)
         raise self._final_error
@@ -286,7 +286,7 @@ class Watch:
                         if not await buffer.drains_soon(drained):
                             return position, drained
                     is_owed_room = False
-                    buffer.add(BufferedEvent(shard, next_position, event, size))
+                    buffer.add(ShardUpdate(shard, next_position, event), size)
                 elif not buffer.advance(shard, next_position):  # The caller has all events before this position.
                     self._positions[shard] = next_position
                 position = next_position

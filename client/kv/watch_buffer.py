@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from contextlib import suppress
-from dataclasses import dataclass
+from typing import NamedTuple
 
 from tenfold.client.core.context import ClientContext
 from tenfold.client.core.cursor import FeedPosition
@@ -25,14 +25,12 @@ READER_WAIT_S = 0.2
 """How long a stream stays open while its watch's buffer is full, if the program is reading."""
 
 
-@dataclass(slots=True)
-class BufferedEvent:
+class ShardUpdate(NamedTuple):
     """An event, and the position in its shard that the program reaches by reading it."""
 
     shard: int
     position: FeedPosition
     event: KvEvent
-    size: int
 
 
 def buffered_size(event: KvEvent) -> int:
@@ -44,9 +42,10 @@ class WatchBuffer:
 
     def __init__(self, context: ClientContext) -> None:
         self._context = context
-        self._items = deque[BufferedEvent | TenfoldError]()
+        self._items = deque[tuple[ShardUpdate | TenfoldError, int]]()  # each with its size
         self._bytes = 0
-        self._newest: dict[int, BufferedEvent] = {}  # by shard, while it is unread
+        self._newest: dict[int, tuple[ShardUpdate, FeedPosition]] = {}
+        """By shard: its last unread event, and the position up to which no other follows it."""
         self._is_closed = False
         self._arrived = asyncio.Event()
         self._is_reader_waiting = False
@@ -65,23 +64,23 @@ class WatchBuffer:
         is_within_total = self._context.unread_watch_bytes + size <= limits.client_watches_bytes_max
         return is_within_total and new_bytes <= limits.client_watch_bytes_max
 
-    def add(self, buffered: BufferedEvent) -> None:
-        self._items.append(buffered)
-        self._newest[buffered.shard] = buffered
-        self._count_bytes(buffered.size)
+    def add(self, update: ShardUpdate, size: int) -> None:
+        self._items.append((update, size))
+        self._newest[update.shard] = update, update.position
+        self._count_bytes(size)
         self._arrived.set()
 
     def add_error(self, error: TenfoldError) -> None:
-        self._items.append(error)
+        self._items.append((error, 0))
         self._arrived.set()
 
     def advance(self, shard: int, position: FeedPosition) -> bool:
         """Let a shard's last unread event lead to a later `position`. Return False if it has no unread event."""
         if (newest := self._newest.get(shard)) is not None:
-            newest.position = position
+            self._newest[shard] = newest[0], position
         return newest is not None
 
-    async def take(self) -> BufferedEvent | TenfoldError | None:
+    async def take(self) -> ShardUpdate | TenfoldError | None:
         """Wait for the next event or error. Return None once the buffer is closed."""
         while not self._items:
             if self._is_closed:
@@ -93,12 +92,12 @@ class WatchBuffer:
                     await self._arrived.wait()
             finally:
                 self._is_reader_waiting = False
-        item = self._items.popleft()
+        item, size = self._items.popleft()
         self._read_at = self._context.clock.monotonic()
-        if isinstance(item, BufferedEvent):
-            self._count_bytes(-item.size)
-            if self._newest[item.shard] is item:
-                del self._newest[item.shard]
+        self._count_bytes(-size)
+        if isinstance(item, ShardUpdate) and self._newest[item.shard][0] is item:
+            _, position = self._newest.pop(item.shard)
+            item = ShardUpdate(item.shard, position, item.event)
         if self._drained is not None and len(self._items) <= self._drained_length:
             self._drained.set()
             self._drained = None

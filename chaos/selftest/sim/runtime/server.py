@@ -155,7 +155,7 @@ class SimServer:
             return
         if call.method.client_streaming or call.method.server_streaming:
             active = self._streams
-            limit = self._limits.watches_max + STREAMS_PER_PEER * self._limits.nodes_max
+            limit = self._limits.all_watch_streams_max + STREAMS_PER_PEER * self._limits.nodes_max
             limit_name = "streams open"
         else:
             active = self._calls
