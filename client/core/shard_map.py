@@ -234,8 +234,10 @@ class MapFollower:
         try:
             yield
         finally:
-            for pending in (*timers, *hedges):
-                pending.cancel()
+            for timer in timers:
+                timer.cancel()
+            for hedge in hedges:
+                hedge.cancel()
 
     async def _hedge(self, seed: str) -> None:
         """Fetch a seed's map. If it is the first, move the watch to that seed. The watch itself reports failures."""

@@ -68,7 +68,10 @@ def _keys() -> Rows:
         ("A batch contains at most {} operations for one shard.", _count(DEFAULT.batch_ops_max)),
         ("A transaction contains at most {} operations.", _count(DEFAULT.transaction_ops_max)),
         ("A node serves at most {} watches, of keys, prefixes or locks.", _count(DEFAULT.watches_max)),
-        ("They cover at most {} shards in all, counting those that the node leads.", _count(DEFAULT.watch_streams_max)),
+        (
+            "They have at most {} streams, of about 25 KiB each. A prefix has one for each shard that the node leads.",
+            _count(DEFAULT.watch_streams_max),
+        ),
         (
             "A node holds {} of events for clients that do not read, and then one more reply for each.",
             _size(DEFAULT.watch_unsent_bytes_max),

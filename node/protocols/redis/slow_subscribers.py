@@ -26,6 +26,8 @@ class SlowSubscribers:
 
     def note_unsent(self, transport: asyncio.WriteTransport, unsent_bytes: int) -> None:
         """Record the size of a subscriber's send buffer, and disconnect subscribers until both limits hold."""
+        if transport.is_closing():  # It reports its buffer until the next iteration of the event loop.
+            return
         self._total += unsent_bytes - self._unsent.get(transport, 0)
         self._unsent[transport] = unsent_bytes
         if unsent_bytes > UNSENT_MESSAGE_BYTES_MAX:
