@@ -415,7 +415,8 @@ async def status(
     cluster: ClusterHandle,
     output: Output,
     verbose: Annotated[
-        bool, typer.Option("--verbose", help="Also show each endpoint, further columns, and blocked event loops.")
+        bool,
+        typer.Option("--verbose", help="Also show each endpoint, further columns, limits and blocked event loops."),
     ] = False,
 ) -> None:
     """Show the cluster's health, and each node's state, shards and resource use.
@@ -483,7 +484,7 @@ async def status(
             *(view.stalls_text(statuses) if verbose else ()),
             *view.degraded_objects_text(statuses),
             *view.deliveries_text(statuses),
-            *limits_text(statuses),
+            *limits_text(statuses, verbose=verbose),
             *view.faults_text(faults),
             *(leaderless_text(shard_map, statuses) if shard_map is not None else ()),
             *describe_disagreements(disagreements),
