@@ -35,7 +35,7 @@ def choose_scenarios(options: Options, recorder: Recorder, *, has_twin: bool) ->
 
 def _advise_staging(fault: str, options: Options) -> str:
     if any(entry.kind == fault for entry in options.timeline):
-        return f"needs a staged failover, and the timeline's {fault} was none; run the workload without a timeline"
+        return f"needs a staged failover, which the timeline's {fault} was not; run the workload without a timeline"
     return f"needs a staged failover; add `faults: [{fault}]`"
 
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import groupby
 from math import ceil
 from typing import NamedTuple
 
@@ -31,6 +32,8 @@ from tenfold.chaos.selftest.history import History, Operation
 POINTS_MAX = 400
 STEP_NS = 200_000_000
 """A bucket lasts a multiple of this time."""
+IDLE_BUCKETS_MIN = 3
+"""A shorter time without a request is only a low rate."""
 
 
 class ClientSeries(NamedTuple):
@@ -85,11 +88,27 @@ def _throughput(requests: Sequence[Operation], buckets: _Buckets) -> list[Series
             failed[buckets.position(request.invoked_ns)] += 1
         else:
             answered[buckets.position(request.done_ns)] += 1
+    idle = _find_idle(requests, buckets)
+
+    def rates(counts: Sequence[int]) -> list[tuple[float, float | None]]:
+        points = enumerate(buckets.per_time(counts, 1e9))
+        return [(time_s, None if position in idle else rate) for position, (time_s, rate) in points]
+
     errors = [
-        Series("failed", buckets.per_time(failed, 1e9), "bad", DASHED),
-        Series("outcome unknown", buckets.per_time(unknown, 1e9), THIRD_TONE, DOTTED),
+        Series("failed", rates(failed), "bad", DASHED),
+        Series("outcome unknown", rates(unknown), THIRD_TONE, DOTTED),
     ]
-    return [Series("answered", buckets.per_time(answered, 1e9), FIRST_TONE), *filter(_has_values, errors)]
+    return [Series("answered", rates(answered), FIRST_TONE), *filter(_has_values, errors)]
+
+
+def _find_idle(requests: Sequence[Operation], buckets: _Buckets) -> set[int]:
+    """Return the buckets in which the clients rested. They get no line, because a rate of zero looks like an outage."""
+    is_busy = [False] * len(buckets.intervals)
+    for request in requests:
+        for position in range(buckets.position(request.invoked_ns), buckets.position(request.done_ns) + 1):
+            is_busy[position] = True
+    runs = (list(run) for was_busy, run in groupby(range(len(is_busy)), is_busy.__getitem__) if not was_busy)
+    return {position for run in runs if len(run) >= IDLE_BUCKETS_MIN for position in run}
 
 
 def _latency(requests: Sequence[Operation], stalls: Iterable[Stall], buckets: _Buckets) -> list[Series]:

@@ -53,8 +53,8 @@ def clients_section(page: Page, history: History) -> Html:
         (element("div", element("h3", chart.label), page.chart(chart)) for chart in charts),
         element(
             "p.muted",
-            "A shaded band is a fault. A request counts in the latency from its start, and for as long as it waits. "
-            "Waiting for a lock or a message is no latency.",
+            "A shaded band is a fault, and a gap is a time without requests. A request counts in the latency from its "
+            "start, and for as long as it waits. Waiting for a lock or a message is no latency.",
         ),
         _explain_failures(completed_requests(history), history.header),
     )

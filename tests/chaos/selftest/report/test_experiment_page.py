@@ -175,6 +175,11 @@ def test_the_latency_does_not_improve_while_one_shard_is_stuck(stalled):
     assert all(value >= 4 for value in values(median, 2, 6))
 
 
+def test_the_throughput_is_zero_while_requests_wait_and_has_a_gap_while_the_clients_rest():
+    (answered,) = series_of([*steady(0, 1, 0.002), request(1, 3)], 6).throughput
+    assert set(values(answered, 1.2, 3)) == {0} and set(values(answered, 3.2, 6)) == {None}
+
+
 def test_waiting_requests_are_drawn_and_an_intended_wait_is_no_latency():
     acquire = request(0, 3)
     acquire.lock_request.wait_ms = 5000
