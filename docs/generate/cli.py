@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
@@ -16,6 +17,8 @@ from tenfold.cluster import renamed
 from tenfold.cluster.service_names import all_spellings
 
 COMMON_OPTIONS = ("--dir", "--deadline", "--json")
+SHARING_COMMANDS_MIN = 3
+"""An option that so many commands of a group have in the same form is described once, with the group."""
 EXIT_CODES = {
     Exit.OK: "The command succeeded.",
     Exit.FAILED: "The operation failed, or a check found a violation.",
@@ -24,6 +27,8 @@ EXIT_CODES = {
     Exit.CRASH: "The command hit a bug. Set `TENFOLD_TRACEBACK=1` to print the traceback.",
     Exit.USAGE: "An argument or option is invalid.",
 }
+
+Row = tuple[str, str, str]
 
 JSON_EXCEPTIONS = (
     ("`kv load`", "The counts of acknowledged, failed, unknown and malformed records, even if it fails or is stopped."),
@@ -60,8 +65,10 @@ def blocks() -> Iterator[str]:
     spellings = "; ".join(", ".join(f"`{spelling}`" for spelling in service) for service in all_spellings())
     yield paragraph(f"Wherever a command takes the name of a service, these spellings mean the same: {spellings}.")
     top_level = [(path, command) for path, command in tree.items() if path.count(" ") == 1]
-    rows = [(f"[`{path}`](#{path.replace(' ', '-')})", command.help.split("\n\n")[0]) for path, command in top_level]
-    yield table(("Command", "Purpose"), rows)
+    purposes = [
+        (f"[`{path}`](#{path.replace(' ', '-')})", command.help.split("\n\n")[0]) for path, command in top_level
+    ]
+    yield table(("Command", "Purpose"), purposes)
     yield "## JSON output"
     yield paragraph(
         """With `--json`, standard output holds one JSON document and nothing else. A command that fails prints none,
@@ -82,7 +89,11 @@ def blocks() -> Iterator[str]:
         yield f"{'##' if path.count(' ') == 1 else '###'} {path}"
         yield from map(paragraph, command.help.split("\n\n"))
         if not hasattr(command, "commands"):
-            yield from _parameters(path, command, shared)
+            group = path.rpartition(" ")[0]
+            yield from _parameters(path, command, shared, _group_rows(tree[group], shared) if " " in group else [])
+        elif rows := _group_rows(command, shared):
+            yield "Several of its commands have these options:"
+            yield table(("Option", "Default", "Description"), rows)
     yield from _old_names()
 
 
@@ -90,15 +101,39 @@ def _common(tree: dict[str, Any]) -> dict[str, Any]:
     return {option.opts[0]: option for option in tree["tenfold kv get"].params if option.opts[0] in COMMON_OPTIONS}
 
 
-def _parameters(path: str, command: Any, shared: dict[str, str]) -> Iterator[str]:
+def _options(command: Any) -> list[Any]:
+    return [parameter for parameter in command.params if parameter.param_type_name == "option"]
+
+
+def _group_rows(group: Any, shared: dict[str, str]) -> list[Row]:
+    """Return the options that a group describes for its commands. Of an option's forms, that is the most frequent."""
+    counts = Counter(
+        (option.opts[0], _option_row(option))
+        for command in group.commands.values()
+        if not command.hidden and not hasattr(command, "commands")
+        for option in _options(command)
+        if (option.opts[0], option.help) not in shared.items()
+    )
+    rows: dict[str, Row] = {}
+    for (name, row), count in counts.most_common():
+        if count >= SHARING_COMMANDS_MIN:
+            rows.setdefault(name, row)
+    return list(rows.values())
+
+
+def _parameters(path: str, command: Any, shared: dict[str, str], group_rows: list[Row]) -> Iterator[str]:
     arguments = [parameter for parameter in command.params if parameter.param_type_name == "argument"]
-    options = [parameter for parameter in command.params if parameter.param_type_name == "option"]
+    options = _options(command)
+    of_group = [option for option in options if _option_row(option) in group_rows]
     common = [option for option in options if (option.opts[0], option.help) in shared.items()]
     usage = [_metavar(argument) if argument.required else f"[{_metavar(argument)}]" for argument in arguments]
     yield f"Usage: `{' '.join([path, '[OPTIONS]', *usage])}`"
     rows = [(f"`{_metavar(argument)}`", *_default_and_description(argument)) for argument in arguments]
-    rows += [_option_row(option) for option in options if option not in common]
+    rows += [_option_row(option) for option in options if option not in common and option not in of_group]
     yield table(("Parameter", "Default", "Description"), rows)
+    if of_group:
+        anchor = path.rpartition(" ")[0].replace(" ", "-")
+        yield f"Options of [the group](#{anchor}): {code_list(option.opts[0] for option in of_group)}."
     if common:
         yield f"Common options: {code_list(option.opts[0] for option in common)}."
 
@@ -113,7 +148,7 @@ def _metavar(parameter: Any) -> str:
     return shown if "|" in shown else shown.removeprefix("list[").rstrip("]").removesuffix(" range").upper()
 
 
-def _option_row(option: Any) -> tuple[str, str, str]:
+def _option_row(option: Any) -> Row:
     value = "" if option.is_flag else f" {_metavar(option)}"
     low, high = option.min, option.max
     limits = "" if low is None else f" Minimum: {low:g}." if high is None else f" Range: {low:g} to {high:g}."
