@@ -28,6 +28,8 @@ from tenfold.cluster.types import META_SHARD
 
 CATCH_UP_NS = 2 * SECOND_NS
 """After an obstacle, a client may need this long to give up its attempt, to back off and to find the leader."""
+UNPLACED_CATCH_UP_NS = SECOND_NS // 2
+"""Requests that name no shard may have waited for something else, such as a Postgres failover, so they get less."""
 EXPLAINED_SHARE_MIN = 0.75
 SAME_START_NS = 1_500_000_000
 """Stalls of one outage begin within this time, which is more than the canary's pause. Their ends may be twice as far
@@ -91,7 +93,8 @@ def _covered_ns(intervals: Iterable[Interval], stall: Stall) -> float:
 
 def _explain(stall: Stall, evidence: OutageEvidence) -> _Finding:
     obstacles = _find_obstacles(stall, evidence)
-    extended = (Interval(one.interval.start_ns, one.interval.end_ns + CATCH_UP_NS) for one in obstacles)
+    catch_up_ns = UNPLACED_CATCH_UP_NS if stall.shard is None else CATCH_UP_NS
+    extended = (Interval(one.interval.start_ns, one.interval.end_ns + catch_up_ns) for one in obstacles)
     if _covered_ns(extended, stall) < EXPLAINED_SHARE_MIN * stall.length_ns:
         return _Finding(stall, OutageCause.UNEXPLAINED, [])
     by_cause = group_by_key((obstacle.cause, obstacle) for obstacle in obstacles)

@@ -134,6 +134,12 @@ def test_a_wait_after_the_election_is_not_passed_off_as_a_part_of_it(elected_s, 
     assert outage.description == f"shard 1 had {text}"
 
 
+@pytest.mark.parametrize(("end_s", "expected"), [(2.8, ("election", [1], ["n1"])), (4.5, ("unexplained", [], []))])
+def test_a_request_without_a_shard_is_explained_only_if_it_ends_with_the_election(end_s, expected):
+    events = [led("n2", 2.5, 2), led("n4", 1, 2, shard=2)]
+    assert causes([wait(2, end_s, shard=None)], fault("kill", "n1", 2, 18), events) == [expected]
+
+
 def test_the_voters_are_those_of_the_time():
     moved = Event(0, ns(1), CLUSTER, "ok", "voters", shard=1, voters=[["n1", "n4", "n5"]])
     assert causes([wait(2, 9)], fault("kill", "n2 n3", 2, 9), [moved]) == [("unexplained", [1], [])]
