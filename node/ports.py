@@ -79,7 +79,7 @@ class Ports:
     slices: TimeSlices = field(init=False)
     """The node's share of the event loop for long work."""
     admission: Admission = field(init=False)
-    """Decides when the reads of the protocols run."""
+    """Decides when the requests of clients run."""
 
     def __post_init__(self) -> None:
         now = self.stopwatch or self.clock.monotonic

@@ -1,17 +1,20 @@
-"""Admission control: decides when a read of a protocol may run, so that a burst of them delays nothing else.
+"""Admission control: decides when a request may run, so that a burst of them delays nothing else.
+
+It covers the reads of the protocols (node/faults/pipeline.py) and, on a crowded node, the native calls for keys
+(node/services/node_service.py). Raft, heartbeats and renewals of leases never wait here. Other writes are shed by
+their shard (proposal_queue.py).
 
 A *flow* is one operation of one protocol, such as DynamoDB's Scan. Each has its own *seats* and its own queue, as in
-Kubernetes's API Priority and Fairness, so a burst of Scans does not queue a GetItem. Raft, heartbeats and renewals of
-leases belong to no flow. Other writes are shed by their shard (proposal_queue.py).
+Kubernetes's API Priority and Fairness, so a burst of Scans does not queue a GetItem.
 
-- A read takes a seat, or waits for one. It is refused if the queue is full, or after `WAIT_S_MAX`.
-- Each step of a read, from one `await` to the next, is a piece of the node's time slices (slices.py). The event loop
-  therefore keeps turning, however long a handler takes to build its response.
-- The number of seats adapts by additive increase and multiplicative decrease (AIMD). It halves if reads are slow while
-  the process is busy, and grows otherwise. So waiting for a distant node costs no seats.
-- A read that takes much longer than its flow's others gives up its seat and continues. It may wait for an election.
-- A read ends if its caller has left. That and a refusal show that callers wait too long. The queue then serves its
-  newest read first, whose caller is the most likely to stay (adaptive LIFO; Maurer, "Fail at Scale", 2015).
+- A request takes a seat, or waits for one. It is refused if the queue is full, or after `WAIT_S_MAX`.
+- Each step of a request, from one `await` to the next, is a piece of the node's time slices (slices.py). The event loop
+  therefore keeps turning, however many handlers have a response to build.
+- The number of seats adapts. It halves if requests are slow while the process is busy, and otherwise grows by one with
+  each answer. So waiting for a distant node costs no seats.
+- A request that takes much longer than its flow's others gives up its seat and continues. It may await an election.
+- A request ends if its caller has left. That and a refusal show that callers wait too long. The queue then serves its
+  newest request first, whose caller is the most likely to stay (adaptive LIFO).
 """
 
 from __future__ import annotations
@@ -29,27 +32,27 @@ from tenfold.node.replication.slices import TimeSlices
 T = TypeVar("T")
 
 WAITING_MAX = 1024
-"""The most reads in the queue of one flow."""
+"""The most requests in the queue of one flow."""
 WAIT_S_MAX = 10.0
 SEATS_MIN = 2
 SEATS_AT_START = 8
 SEATS_MAX = 256
 SLOW_S = 0.2
-"""A read is slow if it runs for longer. Its wait for a seat does not count."""
+"""A request is slow if it runs for longer. Its wait for a seat does not count."""
 BUSY_SHARE = 0.5
 """The process is busy if it runs, or waits for a core, for this share of the time."""
 SEAT_S_MAX = 2.0
-"""A read keeps its seat for twice the duration of its flow's recent reads, within `SLOW_S` and this."""
+"""In a busy process, a seat is kept for twice as long as recent requests took, between `SLOW_S` and this."""
 DURATION_DECAY = 0.9
-"""With each read that ends, this much remains of the longest recent duration."""
+"""With each request that ends, this much remains of the longest recent duration."""
 NEWEST_FIRST_S = 5.0
-"""For how long a queue serves its newest read first, after one has been given up."""
+"""For how long a queue serves its newest request first, after one has been given up."""
 SWEEP_S = 0.05
-"""The interval at which callers and waits are checked, while there is any read."""
+"""The interval at which callers and waits are checked, while there is any request."""
 
 
-class _Read:
-    """One read, from its arrival until it ends. `since` is when it began to wait or, later, to run."""
+class _Request:
+    """One request, from its arrival until it ends. `since` is when it began to wait or, later, to run."""
 
     __slots__ = ("has_caller_left", "interrupt", "seated", "since")
 
@@ -61,13 +64,13 @@ class _Read:
 
 
 class Flow:
-    """The reads of one operation. `name` is what an error calls them. Dicts serve as ordered sets."""
+    """The requests of one operation. `name` is what an error calls them. Dicts serve as ordered sets."""
 
     def __init__(self, name: str, admission: Admission) -> None:
         self.seats = SEATS_AT_START
-        self.waiting: OrderedDict[_Read, None] = OrderedDict()
-        self.running: dict[_Read, None] = {}
-        self._seated: dict[_Read, None] = {}  # The running reads that still have their seats.
+        self.waiting: OrderedDict[_Request, None] = OrderedDict()
+        self.running: dict[_Request, None] = {}
+        self._seated: dict[_Request, None] = {}  # The running requests that still have their seats.
         self._name = name
         self._admission = admission
         self._now = admission.now
@@ -81,62 +84,65 @@ class Flow:
 
         Raises TenfoldError(OVERLOADED) if it gets no seat, or if `has_caller_left` returns True before it has ended.
         """
-        read = _Read(has_caller_left, self._now())
+        request = _Request(has_caller_left, self._now())
         interrupt = asyncio.timeout(None)
+        is_answered = False
         self._admission.watch(self)
         try:
             if len(self._seated) < self.seats:
-                self._seat(read)
+                self._seat(request)
             else:
-                await self._wait_for_seat(read)
-            async with interrupt as read.interrupt:
+                await self._wait_for_seat(request)
+            async with interrupt as request.interrupt:
                 result = await self._run_in_slices(work)
-            self._adapt(read)
+            is_answered = True
             return result
         except TimeoutError:
             if interrupt.expired():
                 raise self._abandon() from None
             raise
         finally:
-            self.running.pop(read, None)
-            self._seated.pop(read, None)
+            if request in self.running:
+                del self.running[request]
+                self._adapt(request, is_answered)
+            self._seated.pop(request, None)
             if self.waiting:
                 self._fill_seats()
 
-    def _seat(self, read: _Read) -> None:
-        self.running[read] = self._seated[read] = None
+    def _seat(self, request: _Request) -> None:
+        self.running[request] = self._seated[request] = None
 
-    async def _wait_for_seat(self, read: _Read) -> None:
+    async def _wait_for_seat(self, request: _Request) -> None:
         if len(self.waiting) >= WAITING_MAX:
             raise self._refuse(f"{WAITING_MAX} others are waiting")
         self._admission.queued += 1
-        read.seated = asyncio.get_running_loop().create_future()
-        self.waiting[read] = None
+        request.seated = asyncio.get_running_loop().create_future()
+        self.waiting[request] = None
         try:
-            await read.seated
+            await request.seated
         except asyncio.CancelledError:  # This is how gRPC reports that the caller has left.
-            self.waiting.pop(read, None)
+            self.waiting.pop(request, None)
             self._abandon()
             raise
 
     def _fill_seats(self) -> None:
-        """Give the free seats to waiting reads."""
+        """Give the free seats to waiting requests."""
         now = self._now()
         while self.waiting and len(self._seated) < self.seats:
-            read, _ = self.waiting.popitem(last=now < self._newest_first_until)
-            assert read.seated is not None
-            if read.seated.cancelled():
+            request, _ = self.waiting.popitem(last=now < self._newest_first_until)
+            assert request.seated is not None
+            if request.seated.cancelled():
                 continue
-            if read.has_caller_left():
-                read.seated.set_exception(self._abandon())
+            if request.has_caller_left():
+                request.seated.set_exception(self._abandon())
             else:
-                read.since = now
-                self._seat(read)
-                read.seated.set_result(None)
+                request.since = now
+                self._seat(request)
+                request.seated.set_result(None)
 
     @types.coroutine
     def _run_in_slices(self, work: Callable[[], Awaitable[T]]) -> Generator[Any, None, T]:
-        """Await `work()`, and wait for a turn before each of its steps, unless it is the only read of its flow.
+        """Await `work()`, and wait for a turn before each of its steps, unless it is the only request of its flow.
 
         This passes on what the work's coroutine yields to its task, and what the task raises in return. The last step
         continues in the caller, so it includes the encoding of the response.
@@ -165,34 +171,34 @@ class Flow:
         finally:
             self._awaiting_turn -= 1
 
-    def _adapt(self, read: _Read) -> None:
-        """Adjust the seats to a read that has succeeded. Reads that ran side by side halve them only once."""
+    def _adapt(self, request: _Request, is_answered: bool) -> None:
+        """Adjust the seats to a request that has run. Requests that ran side by side halve them only once."""
         now = self._now()
-        duration_s = now - read.since
+        duration_s = now - request.since
         self._recent_duration_s = max(duration_s, self._recent_duration_s * DURATION_DECAY)
         if duration_s > SLOW_S and self._admission.is_busy:
-            if read.since > self._halved_at:
+            if request.since > self._halved_at:
                 self._halved_at = now
                 self.seats = max(SEATS_MIN, self.seats // 2)
-        elif self.waiting:
+        elif is_answered and self.waiting:
             self.seats = min(SEATS_MAX, self.seats + 1)
 
     def sweep(self, now: float) -> None:
-        """End the reads that have no caller or have waited too long, and free the seats of those that are stuck."""
-        for read in list(self.waiting):
-            assert read.seated is not None
-            has_left = read.has_caller_left()
-            if (has_left or now - read.since >= WAIT_S_MAX) and not read.seated.cancelled():
-                del self.waiting[read]
+        """End the requests that have no caller or have waited too long, and free the seats of those that are stuck."""
+        for request in list(self.waiting):
+            assert request.seated is not None
+            has_left = request.has_caller_left()
+            if (has_left or now - request.since >= WAIT_S_MAX) and not request.seated.cancelled():
+                del self.waiting[request]
                 error = self._abandon() if has_left else self._refuse(f"it has waited for {WAIT_S_MAX:g} s")
-                read.seated.set_exception(error)
-        for read in self.running:
-            if read.interrupt is not None and read.has_caller_left():
-                read.interrupt.reschedule(0)
-                read.interrupt = None
-        if not self._awaiting_turn:  # Otherwise the reads are slow because they are too many.
+                request.seated.set_exception(error)
+        for request in self.running:
+            if request.interrupt is not None and request.has_caller_left():
+                request.interrupt.reschedule(0)
+                request.interrupt = None
+        if not self._awaiting_turn:  # Otherwise the requests are slow because they are too many.
             seat_s = min(max(SLOW_S, 2 * self._recent_duration_s), SEAT_S_MAX) if self._admission.is_busy else SWEEP_S
-            self._seated = {read: None for read in self._seated if now - read.since < seat_s}
+            self._seated = {request: None for request in self._seated if now - request.since < seat_s}
         self._fill_seats()
 
     def _refuse(self, reason: str) -> TenfoldError:
@@ -203,7 +209,7 @@ class Flow:
     def _abandon(self) -> TenfoldError:
         self._admission.abandoned += 1
         self._newest_first_until = self._now() + NEWEST_FIRST_S
-        return TenfoldError(Code.OVERLOADED, f"{self._name}: the client has closed its connection")
+        return TenfoldError(Code.OVERLOADED, f"{self._name}: the client has stopped waiting")
 
 
 class Admission:
@@ -218,7 +224,7 @@ class Admission:
         self._read_busy_s = busy_s
         self._sample: tuple[float, float] | None = None  # When `busy_s` was read, and its value.
         self._flows: dict[tuple[str, str], Flow] = {}
-        self._active: dict[Flow, None] = {}  # Those that may have reads. A sweep is due while there is any.
+        self._active: dict[Flow, None] = {}  # Those that may have requests. A sweep is due while there is any.
 
     def run(
         self, protocol: str, operation: str, work: Callable[[], Awaitable[T]], has_caller_left: Callable[[], bool]
@@ -230,7 +236,7 @@ class Admission:
         return flow.run(work, has_caller_left)
 
     def watch(self, flow: Flow) -> None:
-        """Sweep a flow until it has no reads."""
+        """Sweep a flow until it has no requests."""
         if not self._active:
             asyncio.get_running_loop().call_later(SWEEP_S, self._sweep)
         self._active[flow] = None
@@ -260,8 +266,8 @@ class Admission:
     def counters(self) -> dict[str, int]:
         """Return the counters for the node's status, by name."""
         return {
-            "reads_waiting": sum(len(flow.waiting) for flow in self._active),
-            "reads_queued": self.queued,
-            "reads_refused": self.refused,
-            "reads_abandoned": self.abandoned,
+            "requests_waiting": sum(len(flow.waiting) for flow in self._active),
+            "requests_queued": self.queued,
+            "requests_refused": self.refused,
+            "requests_abandoned": self.abandoned,
         }

@@ -6,6 +6,8 @@ used up, tasks wait for later ones in order of arrival.
 
 `asyncio.sleep(0)` is no substitute: a thousand tasks that each yield after a millisecond still make every iteration
 take a second, and a heartbeat needs several iterations.
+
+The handler of a protocol's read need not ask for turns: admission.py makes each of its steps a piece.
 """
 
 from __future__ import annotations
@@ -24,6 +26,10 @@ PIECES_MAX = 1024
 """A slice also ends after this many pieces, because a virtual clock may stand still while they run."""
 WOKEN_MAX = 64
 """How many waiting tasks are woken for one slice. Those that find it used up keep their places."""
+CHARGED_S_MIN = 0.0003
+"""Shorter work that has run without a turn is not worth a call of `charge`."""
+OVERDRAFT_S = 0.02
+"""How much work may run without a turn in one iteration of the event loop."""
 
 
 class TimeSlices:
@@ -35,6 +41,9 @@ class TimeSlices:
         self._pieces = 0
         self._waiting: OrderedDict[asyncio.Event, None] = OrderedDict()
         self._oldest_woken: asyncio.Event | None = None  # It runs even in a used slice, so newcomers cannot starve it.
+        self._charged_s = 0.0
+        self.is_overdrawn = False
+        """Whether even work that usually runs without a turn must wait for one."""
 
     async def turn(self) -> None:
         """Wait until the caller may do one piece of work. This does not yield while the slice has time left.
@@ -73,6 +82,17 @@ class TimeSlices:
             return True
         self._pieces += 1
         return self._pieces <= PIECES_MAX and self._now() - self._started_at < SLICE_S
+
+    def charge(self, work_s: float) -> None:
+        """Account for work that has run without a turn, on a path that is too hot to ask for one each time."""
+        if not self._charged_s:
+            asyncio.get_running_loop().call_soon(self._clear_overdraft)
+        self._charged_s += work_s
+        self.is_overdrawn = self._charged_s >= OVERDRAFT_S
+
+    def _clear_overdraft(self) -> None:
+        self._charged_s = 0.0
+        self.is_overdrawn = False
 
     def _start_slice(self) -> None:
         self._started_at = self._now()

@@ -35,6 +35,7 @@ from tenfold.node.engines.cache.native.gateway import CacheGateway
 from tenfold.node.faults.ticket import Origin
 from tenfold.node.placement.cluster_map import ClusterMap
 from tenfold.node.placement.local_shards import LocalShards
+from tenfold.node.replication.admission import Admission
 from tenfold.node.replication.ready_loop import ReadyLoop
 from tenfold.node.replication.replica import Replica
 from tenfold.node.replication.slices import TimeSlices
@@ -53,6 +54,10 @@ NO_PROGRESS_CODES = frozenset((Code.NOT_LEADER, Code.UNKNOWN_OUTCOME, Code.DEADL
 """The errors that an unhealthy node explains with its trouble. A code of its own would be fatal to older clients."""
 LARGE_CALL_BYTES = 32 * 1024
 """A call whose sub-requests have at least this size in total is validated in time slices."""
+CROWDED_CALLS = 128
+"""While a node serves more calls than this, those for keys wait for a seat. A client has only a few in flight."""
+QUEUED_SERVICE = "kv"
+"""Its calls may wait, because it has neither long polls nor renewals of leases."""
 
 
 class CallContext(Protocol):
@@ -75,6 +80,12 @@ def _may_take_long_to_start(subs: Sequence[node_pb2.SubRequest]) -> bool:
     return total_bytes >= LARGE_CALL_BYTES
 
 
+def _may_wait_for_seat(request: node_pb2.CallRequest) -> bool:
+    """Return whether a call is only for keys. One of a node has waited in its protocol, and may renew a lease."""
+    is_internal = request.principal.startswith(INTERNAL_PRINCIPAL_PREFIX)
+    return not is_internal and all(sub.capability == QUEUED_SERVICE for sub in request.requests)
+
+
 class NodeService:
     """One handler per RPC of proto/node.proto.
 
@@ -94,6 +105,7 @@ class NodeService:
         services: Mapping[str, ShardService],
         clock: Clock,
         slices: TimeSlices,
+        admission: Admission,
         limits: Limits,
         outdated_nodes: Mapping[str, str],
         admin: AdminService,
@@ -113,6 +125,8 @@ class NodeService:
         self._services = services
         self._clock = clock
         self._slices = slices
+        self._admission = admission
+        self._call_count = 0
         self._limits = limits
         self._outdated_nodes = outdated_nodes
         self._admin = admin
@@ -145,10 +159,14 @@ class NodeService:
                 return await self._relay.answer_probe(request)
             if request.relay_to != self._relay.node:
                 return await self._relay_call(request, context)
-        if (credential := self._credentials.restricting(context.identity)) is not None:
-            self._check_call(request, context)  # `_serve_call` checks too, but only after the guard has done its work.
-            return await self._guard.call(credential, request, partial(self._call_with_faults, context=context))
-        return await self._call_with_faults(request, context)
+        self._call_count += 1
+        try:
+            if (credential := self._credentials.restricting(context.identity)) is not None:
+                self._check_call(request, context)  # `_serve_call` checks too, but only after the guard's work.
+                return await self._guard.call(credential, request, partial(self._call_with_faults, context=context))
+            return await self._call_with_faults(request, context)
+        finally:
+            self._call_count -= 1
 
     async def _relay_call(self, request: node_pb2.CallRequest, context: CallContext) -> node_pb2.CallReply:
         """Forward what the caller is allowed to do. Only the target counts the call and applies injected faults."""
@@ -167,7 +185,26 @@ class NodeService:
                 serve = partial(self._serve_call, context=context, outlives_caller=True)
                 return asyncio.shield(self._native_hook.call(request, context.origin, serve))
             return self._native_hook.call(request, context.origin, partial(self._serve_call, context=context))
+        if self._call_count > CROWDED_CALLS and _may_wait_for_seat(request):
+            return self._serve_in_turn(request, context)
         return self._serve_call(request, context)
+
+    async def _serve_in_turn(self, request: node_pb2.CallRequest, context: CallContext) -> node_pb2.CallReply:
+        """Serve a call once it has a seat. Raises TenfoldError(OVERLOADED) only for a call that has not started."""
+        deadline = self._clock.monotonic() + self._check_call(request, context)
+        has_started = False
+
+        def start() -> Awaitable[node_pb2.CallReply]:
+            nonlocal has_started
+            has_started = True
+            request.deadline_ms = max(1, int((deadline - self._clock.monotonic()) * 1000))
+            return self._serve_call(request, context)
+
+        def is_overdue() -> bool:
+            return not has_started and self._clock.monotonic() >= deadline
+
+        only_reads = all(sub.mode == node_pb2.QUERY for sub in request.requests)
+        return await self._admission.run("native", "reads" if only_reads else "writes", start, is_overdue)
 
     async def _serve_call(
         self, request: node_pb2.CallRequest, context: CallContext, *, outlives_caller: bool = False

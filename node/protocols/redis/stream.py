@@ -12,6 +12,7 @@ Invariants:
 - The replies that are ready in one iteration of the event loop leave in one write.
 - A client that does not read its replies is not served until it does (backpressure).
 - No client gets more than about UNSENT_BYTES_MAX of replies before the others have had their turn.
+- Once slow commands have overdrawn an iteration of the event loop, further ones wait for the node's time slices.
 - Invalid input (see `framing.py`) ends the connection, after every command before it has been answered.
 """
 
@@ -40,6 +41,7 @@ from tenfold.node.faults.hook import RequestHook
 from tenfold.node.metrics.requests import OTHER_OPERATION
 from tenfold.node.protocols.redis.framing import Framer, HttpInput, InvalidInput
 from tenfold.node.protocols.redis.tally import CommandTally
+from tenfold.node.replication.slices import CHARGED_S_MIN
 
 REQUEST_BYTES_MAX = 64 * MIB + 64 * KIB
 """A value of 64 MiB, plus the rest of its command."""
@@ -182,7 +184,8 @@ class RespStream(asyncio.Protocol):
         """
         if self.ended:
             return
-        self.last_input_at = self.engine.env.monotonic()
+        env = self.engine.env
+        self.last_input_at = env.monotonic()
         self.received_bytes += len(data)
         if self._paused_for is not None or self.write_paused or self._unparsed:
             # Keep reading, because many clients send a whole pipeline before they read any reply.
@@ -192,6 +195,8 @@ class RespStream(asyncio.Protocol):
                 self.transport.pause_reading()
         else:
             self._process_input(data)
+            if (work_s := env.monotonic() - self.last_input_at) > CHARGED_S_MIN:
+                env.slices.charge(work_s)
 
     def eof_received(self) -> bool:
         """Arrange to close the connection once everything that the client has sent is answered.
@@ -233,7 +238,7 @@ class RespStream(asyncio.Protocol):
 
     # Execution
 
-    def _execute_requests(self) -> None:
+    def _execute_requests(self, *, has_turn: bool = False) -> None:
         """Execute requests until none is complete or the connection must pause, and then flush the replies.
 
         The connection pauses to wait for a pending reply, or to let other clients run once its replies exceed
@@ -248,6 +253,10 @@ class RespStream(asyncio.Protocol):
         """
         replies = self.replies
         engine = self.engine
+        if engine.env.slices.is_overdrawn and not has_turn:
+            self._paused_for = PendingReply()
+            engine.env.spawn(self._execute_in_turn())
+            return
         engine.executor.begin_turn()
         unsent_bytes = 0
         if self.tally.wants_sample:
@@ -293,6 +302,15 @@ class RespStream(asyncio.Protocol):
                     return
                 break
         self.flush()
+
+    async def _execute_in_turn(self) -> None:
+        """Continue in the node's time slices, after other connections have kept the event loop busy."""
+        await self.engine.env.slices.turn()
+        self._paused_for = None
+        if self._may_execute():
+            self._execute_requests(has_turn=True)
+        self._resume()
+        self.schedule_flush()  # A connection that is closing may have waited only for this.
 
     def _yield_to_others(self) -> None:
         """Pause until the next iteration of the event loop, by waiting for a reply that has already arrived."""
@@ -378,7 +396,11 @@ class RespStream(asyncio.Protocol):
             return
         if self._paused_for is not None and self._paused_for.reply is not None:  # The pause is over.
             self._paused_for = None
+            env = self.engine.env
+            resumed_at = env.monotonic()
             self._resume()
+            if (work_s := env.monotonic() - resumed_at) > CHARGED_S_MIN:
+                env.slices.charge(work_s)
         if self.closing and not (self.replies or self._unparsed) and self._may_execute():
             self.transport.close()
 

@@ -56,7 +56,7 @@ async def test_a_burst_runs_in_order_of_arrival_and_never_all_at_once():
     reads = node.burst(100, lambda: asyncio.sleep(0.01, "page"))
     await asyncio.sleep(0.005)
     assert node.running == limits.SEATS_AT_START
-    assert node.admission.counters()["reads_waiting"] == 100 - limits.SEATS_AT_START
+    assert node.admission.counters()["requests_waiting"] == 100 - limits.SEATS_AT_START
     assert await asyncio.gather(*reads) == ["page"] * 100
     assert node.started == list(range(100))
 
@@ -94,7 +94,7 @@ async def test_a_read_ends_when_its_caller_has_left_whether_it_runs_or_waits():
     assert [caller for caller, read in enumerate(reads) if read.done()] == [0, 99]
     assert {reads[0].exception().code, reads[99].exception().code} == {Code.OVERLOADED}
     assert node.ended == [0] and 99 not in node.started
-    assert node.admission.counters()["reads_abandoned"] == 2
+    assert node.admission.counters()["requests_abandoned"] == 2
     await cancel(reads)
 
 
