@@ -52,6 +52,11 @@ def _cluster() -> Rows:
         ("It also holds {} long polls of queues and other services.", _count(DEFAULT.long_polls_max)),
         ("A request contains at most {}.", _size(DEFAULT.request_bytes_max)),
         ("A request's deadline is at most {}.", _ms(DEFAULT.deadline_ms_max)),
+        (
+            "A node queues at most {} requests of one operation.",
+            _count("tenfold.node.replication.admission.WAITING_MAX"),
+        ),
+        ("A request waits in that queue for at most {}.", _seconds("tenfold.node.replication.admission.WAIT_S_MAX")),
         ("A Python client has at most {} operations queued or in flight.", _count(DEFAULT.client_queue_ops_max)),
         (
             "A node refuses object data that would leave less than {} of its disk free.",
