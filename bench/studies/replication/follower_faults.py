@@ -22,8 +22,6 @@ from tenfold.chaos.base.statistics import percentile
 
 PUTS = 200
 QUICK_PUTS = 50
-HEALTHY_PUTS = 20
-"""Before a trial, these give the leader a recent latency, as any running load would."""
 SLOW_BY_MS = SLOW_FOLLOWER_MS / 2
 """A put is slow if it takes this much longer than the median without a fault."""
 BURST_PUTS = 5
@@ -79,7 +77,7 @@ async def _run_trial(testbed: Testbed, fault: FollowerFault, follower: str, puts
     local = testbed.cluster.local
     put = testbed.operation(Case(Work.PUT))
     delay_s = SLOW_FOLLOWER_MS / 1000
-    await _time_puts(put, HEALTHY_PUTS)
+    await testbed.forget_slow_commits()
     if fault is FollowerFault.BURSTS:
         latencies_ms: list[float] = []
         while len(latencies_ms) < puts:

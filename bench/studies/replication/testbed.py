@@ -64,6 +64,8 @@ class Writer(Protocol):
     async def close(self) -> None: ...
 
 
+HEALTHY_PUTS = 20
+"""More than the commits that a leader remembers."""
 WRITERS: dict[str, type[Writer]] = from_extensions("replication", "WRITERS")
 """By their names in `--service`."""
 
@@ -162,12 +164,24 @@ class Testbed:
         are_all_running = len(local.launcher.processes(local.nodes)) == len(local.nodes)
         if setup.followers is Followers.ONE_DEAD and are_all_running:
             await self.cluster.kill(await self._find_follower())
+        if setup.far_rtt_ms or setup.followers is Followers.ONE_SLOW:
+            await self.forget_slow_commits()
         # All faults are planned first, because they would slow down the requests that look up the followers.
         faults = [fault async for fault in self._plan_delays(setup, leader)]
         async with AsyncExitStack() as stack:
             for fault in faults:
                 await stack.enter_async_context(fault)
             yield
+
+    async def forget_slow_commits(self) -> None:
+        """Replace the leader's recent commit times, which an earlier setup may have slowed, with healthy ones.
+
+        The leader avoids a follower as soon as a commit is much slower than those (node/replication/commit_timer.py).
+        After slow commits that takes about 20 puts instead, which is more than a short round has.
+        """
+        put = self.operation(Case(Work.PUT))
+        for _ in range(HEALTHY_PUTS):
+            await put()
 
     async def _plan_delays(self, setup: Setup, leader: str) -> AsyncIterator[AbstractAsyncContextManager[None]]:
         """Yield the faults that add the round trips and the slow fsyncs of `setup`."""
