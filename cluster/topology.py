@@ -98,9 +98,13 @@ class Topology(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_f
         """The zones that have a declared round trip. Some may hold only clients."""
         return {zone for trip in self.round_trips for zone in (trip.zone, trip.other)}
 
-    def client_zone(self, position: int) -> str:
-        """Return the zone of an experiment's client: the distant zones in turn, or "" if there are none."""
-        zones = sorted(self.distant_zones)
+    def client_zones(self, node_zones: Iterable[str]) -> list[str]:
+        """Return the zones over which an experiment spreads its clients: those of the nodes, and the distant ones."""
+        return sorted({*node_zones, *self.distant_zones} - {""})
+
+    def client_zone(self, position: int, node_zones: Iterable[str] = ()) -> str:
+        """Return the zone of an experiment's client: the `client_zones` in turn, or "" if there are none."""
+        zones = self.client_zones(node_zones)
         return zones[position % len(zones)] if zones else ""
 
     def or_unset(self) -> Topology | msgspec.UnsetType:
@@ -110,6 +114,14 @@ class Topology(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_f
     def round_trip_s(self, zone: str, other: str) -> float:
         """Return the declared round trip between two zones, or 0 if there is none."""
         return next((trip.ms / 1000 for trip in self.round_trips if {trip.zone, trip.other} == {zone, other}), 0.0)
+
+    def fastest_write_s(self, client: str, leader: str, live: Iterable[str], voters: int) -> float:
+        """Return the least time for a write: the round trips to the leader, and from there to the nearest majority.
+
+        `client` and `leader` are zones. `live` has the zone of each of the `voters` that answers, the leader included.
+        """
+        to_majority_s = sorted(self.round_trip_s(leader, zone) for zone in live)[voters // 2]
+        return self.round_trip_s(client, leader) + to_majority_s
 
     def arguments(self) -> dict[str, Any]:
         """Return the settings as the keyword arguments of `parse_topology` and `LocalCluster`. None is the default."""

@@ -27,6 +27,7 @@ from tenfold.bench.studies.load.zones import REQUESTS, TOLERANCE_MS, TOLERANCE_S
 from tenfold.client.cli.layout import prose_width
 from tenfold.client.cli.output import render_table
 from tenfold.cluster.formats.counts import format_count
+from tenfold.cluster.topology import RoundTrip
 
 OVERLOAD_SHARE_MIN = 0.8
 """At twice its peak, a cluster should still serve this share of it."""
@@ -120,7 +121,13 @@ class Results:
         if setup.clients_per_node:
             clients = f", from {format_count(setup.clients_per_node, 'separate client')} for each node"
         share = f" Each node has {100 * setup.node_cpu:g}% of a core." if setup.node_cpu else ""
-        return f"Workload: {self.workload}{clients}.{share}"
+        distances = ", ".join(f"{trip.zone} to {trip.other} {trip.ms:g} ms" for trip in self.round_trips)
+        return f"Workload: {self.workload}{clients}.{share}" + (f" Round trips: {distances}." if distances else "")
+
+    @property
+    def round_trips(self) -> Sequence[RoundTrip]:
+        """They are the same in all clusters of a run."""
+        return self.placements[0].round_trips if self.placements else ()
 
     @property
     def charts(self) -> list[CapacityChart]:
@@ -242,8 +249,10 @@ class Results:
 
     def describe_zones(self) -> str:
         latencies = [latency for placement in self.placements for latency in placement.latencies]
+        distances = ", ".join(map(str, self.round_trips))
         return (
-            "The theoretical minimum, in parentheses, counts only the round trips, and no CPU time or fsync. "
+            (f"The round trips are {distances}. " if distances else "The zones are at no distance from each other. ")
+            + "The theoretical minimum, in parentheses, counts only the round trips, and no CPU time or fsync. "
             f"{sum(latency.is_within for latency in latencies)} of {len(latencies)} median latencies are within "
             f"{TOLERANCE_SHARE:.0%} or {TOLERANCE_MS:g} ms of it. Any others have an asterisk."
         )
@@ -280,6 +289,7 @@ class Results:
             "advice": self.advise() or None,
             "sizing": [sizing._asdict() for sizing in self.sizings],
             "charts": msgspec.to_builtins(self.charts),
+            "round_trips": msgspec.to_builtins(self.round_trips),
             "zones": [document for placement in self.placements for document in placement.to_documents()],
         }
 

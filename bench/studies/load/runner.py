@@ -49,7 +49,7 @@ class Search(NamedTuple):
 
     fills_knee: bool = True
     ends_at: float = math.inf
-    """No further step starts after this time of `time.monotonic`."""
+    """No further step starts after this time of `time.monotonic`. The survey of zones postpones it."""
 
 
 FULL_SEARCH = Search()
@@ -80,41 +80,47 @@ class Plan:
 async def measure_clusters(clusters: Sequence[ClusterHandle], plan: Plan) -> tuple[list[Curve], list[Placement]]:
     """Measure the latencies of the clusters' zones, if they have any, and then their curves."""
     ramps, placements = [], []
+    search = plan.search
     async with AsyncExitStack() as stack:
         for cluster in clusters:
             client = await stack.enter_async_context(create_client(cluster, zone=""))
-            placements += await _prepare_cluster(cluster, client, plan, stack)
+            survey_began_at = time.monotonic()
+            placements += await _survey_zones(cluster, client, plan, stack)
+            search = search._replace(ends_at=search.ends_at + time.monotonic() - survey_began_at)
+            await _prepare_cluster(cluster, client, plan, stack)
             ramps.append(await _start_ramp(cluster, client, plan, stack))
         if len(ramps) > 1:
             watched = [await ramp.find_processes() for ramp in ramps]
             for ramp in ramps:
                 ramp.run_pids = [pid for side in watched for pid in (*side.node_pids.values(), *side.generator_pids)]
-        await measure_in_turns(ramps, plan.rounds, plan.search, is_peak_only=plan.is_peak_only)
+        await measure_in_turns(ramps, plan.rounds, search, is_peak_only=plan.is_peak_only)
     return [ramp.curve for ramp in ramps], placements
 
 
-async def _prepare_cluster(
-    cluster: ClusterHandle, client: Client, plan: Plan, stack: AsyncExitStack
-) -> list[Placement]:
-    """Survey the zones of a local cluster, and store the workload's data until `stack` is closed."""
+async def _survey_zones(cluster: ClusterHandle, client: Client, plan: Plan, stack: AsyncExitStack) -> list[Placement]:
+    """Measure the zones, if the cluster is local and has any."""
+    if not isinstance(cluster, LocalCluster) or not any(entry.zone for entry in cluster.settings.nodes):
+        return []
+    keys = await _store_data(_zone_keys(plan.load), client, plan, stack)
+    survey = await ZoneSurvey.create(cluster, keys.names, keys.draw_value())
+    return await (survey.measure_every_placement() if plan.is_temporary else survey.measure_as_it_is())
 
-    async def prepare(load: Load) -> Workload:
-        workload = WORKLOADS[load.service](client, load)
-        if not plan.is_temporary:
-            await workload.require_harmless()
-            stack.push_async_callback(_remove_despite_interrupt, workload, load.prefix)
-        await workload.prepare()
-        return workload
 
-    placements = []
-    if isinstance(cluster, LocalCluster) and any(entry.zone for entry in cluster.settings.nodes):
-        keys = await prepare(_zone_keys(plan.load))
-        survey = await ZoneSurvey.create(cluster, keys.names, keys.draw_value())
-        placements = await (survey.measure_every_placement() if plan.is_temporary else survey.measure_as_it_is())
-    await (plan.load.run_setup(client) if isinstance(plan.load, FileLoad) else prepare(plan.load))
+async def _prepare_cluster(cluster: ClusterHandle, client: Client, plan: Plan, stack: AsyncExitStack) -> None:
+    load = plan.load
+    await (load.run_setup(client) if isinstance(load, FileLoad) else _store_data(load, client, plan, stack))
     if plan.is_temporary:
         await cluster.wait_for_preferred_leaders()
-    return placements
+
+
+async def _store_data(load: Load, client: Client, plan: Plan, stack: AsyncExitStack) -> Workload:
+    """Store a workload's data until `stack` is closed."""
+    workload = WORKLOADS[load.service](client, load)
+    if not plan.is_temporary:
+        await workload.require_harmless()
+        stack.push_async_callback(_remove_despite_interrupt, workload, load.prefix)
+    await workload.prepare()
+    return workload
 
 
 def _zone_keys(load: Load | FileLoad) -> Load:

@@ -21,11 +21,13 @@ from tenfold.bench.harness.ratios import Figure
 from tenfold.client.cli.output import note
 from tenfold.client.client import Client
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.handle import READY_TIMEOUT_S
 from tenfold.cluster.local.health import voters_by_shard
+from tenfold.cluster.local.launcher import poll_until
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.ring.ring import shard_of
 from tenfold.cluster.ring.zones import zones_of
-from tenfold.cluster.topology import Topology
+from tenfold.cluster.topology import RoundTrip, Topology
 
 REQUESTS = ("put", "linearizable get", "lease get", "stale get")
 SAMPLES_MIN = 5
@@ -58,6 +60,7 @@ class Placement(NamedTuple):
     leaders: str
     down: str
     latencies: Sequence[ZoneLatency]
+    round_trips: Sequence[RoundTrip] = ()
 
     def describe(self) -> str:
         if not self.latencies:
@@ -84,10 +87,9 @@ class Placement(NamedTuple):
 
 def minimums_ms(topology: Topology, client: str, leader: str, live: Collection[str], voters: int) -> dict[str, float]:
     """Return the minimum of each of REQUESTS. `client` and `leader` are zones, and `live` has each live voter's."""
-    to_leader_s = topology.round_trip_s(client, leader)
-    to_majority_s = sorted(topology.round_trip_s(leader, zone) for zone in live)[voters // 2]
+    write_s = topology.fastest_write_s(client, leader, live, voters)
     to_nearest_s = min(topology.round_trip_s(client, zone) for zone in live)
-    seconds = (to_leader_s + to_majority_s, to_leader_s + to_majority_s, to_leader_s, to_nearest_s)
+    seconds = (write_s, write_s, topology.round_trip_s(client, leader), to_nearest_s)
     return {request: round(1000 * minimum_s, 3) for request, minimum_s in zip(REQUESTS, seconds, strict=True)}
 
 
@@ -135,14 +137,14 @@ class ZoneSurvey:
             await self.cluster.set_leaders(zone)
             placements.append(await self._measure_led_in(zone))
         leader_zone = self.topology.leaders or self._zones_with_nodes[0]
-        leaders = await self.cluster.set_leaders(leader_zone)
-        shard = self._find_shard(leaders, leader_zone) or next(iter(self.keys))
-        placements += [await self._measure_without(zone, shard) for zone in self._zones_with_nodes]
+        for zone in self._zones_with_nodes:
+            placements += await self._measure_without(zone, leader_zone)
         await self.cluster.set_leaders(self.topology.leaders)
         return [placement for placement in placements if placement is not None]
 
     def _create_placement(self, leaders: str, down: str, latencies: Sequence[ZoneLatency]) -> Placement:
-        return Placement(len(self.node_zones), self.cluster.settings.replication_factor, leaders, down, latencies)
+        replicas = self.cluster.settings.replication_factor
+        return Placement(len(self.node_zones), replicas, leaders, down, latencies, self.topology.round_trips)
 
     def _find_shard(self, leaders: Mapping[int, str], zone: str) -> int | None:
         return next((shard for shard in self.keys if self.node_zones[leaders[shard]] == zone), None)
@@ -151,19 +153,39 @@ class ZoneSurvey:
         shard = self._find_shard(await self.cluster.wait_ready(), zone)
         return None if shard is None else await self._measure(shard)
 
-    async def _measure_without(self, zone: str, shard: int) -> Placement:
+    async def _measure_without(self, zone: str, leader_zone: str) -> list[Placement]:
+        """Kill a zone. If it has the leaders, any other may win their elections, so each of those is measured."""
+        leaders = await self.cluster.set_leaders(leader_zone)
+        shard = self._find_shard(leaders, leader_zone) or next(iter(self.keys))
         nodes = {node for node, node_zone in self.node_zones.items() if node_zone == zone}
         if any(2 * len(voters - nodes) <= len(voters) for voters in self.voters.values()):
-            return self._create_placement("", zone, [])
+            return [self._create_placement("", zone, [])]
         await self.cluster.kill(*nodes)
-        placement = await self._measure(shard, zone)
+        placements = []
+        if zone != leader_zone:
+            placements.append(await self._measure(shard, zone))
+        else:
+            for successor in sorted({self.node_zones[node] for node in self.voters[shard]} - {zone}):
+                await self._lead_in(successor, shard)
+                placements.append(await self._measure(shard, zone))
         await self.cluster.up()
         await self.cluster.wait_for_preferred_leaders()
-        return placement
+        return placements
+
+    async def _lead_in(self, zone: str, shard: int) -> None:
+        """Wait only for one shard, because others may prefer a replica that is down."""
+
+        async def has_moved() -> bool:
+            return self.node_zones.get((await self.cluster.leaders()).get(shard, "")) == zone
+
+        await self.cluster.wait_ready()
+        await self.cluster.set_leaders(zone, wait=False)
+        await poll_until(has_moved, READY_TIMEOUT_S, problem=f"the leader of shard {shard} did not move to {zone}")
 
     async def _measure(self, shard: int, down: str = "") -> Placement:
         """Raises Unavailable if no attempt succeeds."""
-        client_zones = dict.fromkeys([*self._zones_with_nodes, *sorted(self.topology.distant_zones)])
+        zones = dict.fromkeys([*self._zones_with_nodes, *sorted(self.topology.distant_zones)])
+        client_zones = [zone for zone in zones if zone != down]  # Its clients would be down too.
         for _ in range(ATTEMPTS):
             leader = (await self.cluster.wait_ready())[shard]
             running = {status.node for status in await self.cluster.status() if status.reply is not None}

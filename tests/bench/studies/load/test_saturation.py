@@ -352,7 +352,7 @@ def test_the_minimum_is_the_way_to_the_leader_and_to_its_nearest_live_majority(c
 def place_leaders(*medians_ms):
     figures = [Figure(ms, ms - 1, ms + 1) for ms in medians_ms]
     latencies = map(ZoneLatency, ["<ap>"] * 4, REQUESTS, figures, [80, 80, 70, 0])
-    return [Placement(3, 3, "us", "", list(latencies)), Placement(3, 3, "", "us", [])]
+    return [Placement(3, 3, "us", "", list(latencies), TOPOLOGY.round_trips), Placement(3, 3, "", "us", [])]
 
 
 def test_a_latency_is_counted_as_within_only_near_its_minimum():
@@ -360,6 +360,7 @@ def test_a_latency_is_counted_as_within_only_near_its_minimum():
         "puts", default_load("kv"), [search(lambda rate: min(rate, 500))], place_leaders(96, 97, 50, 5)
     ).render_summary()
     assert "97.0 ms (80)" in summary and "2 of 4 median" in " ".join(summary.split())
+    assert "ap to eu 140 ms" in " ".join(summary.split())
     assert "us down: a shard loses its majority" in summary
 
 
