@@ -44,6 +44,14 @@ def is_node_target(target: str) -> bool:
 
 def check_entry(entry: Entry, nodes: Sequence[str], zones: Iterable[str] = (), processes: Sequence[str] = ()) -> None:
     """Raise InvalidArgument unless an entry is valid in a cluster of these nodes. It may also aim at `processes`."""
+    if entry.with_clients and not all(name.startswith(ZONE_PREFIX) for name in (*entry.targets, *entry.peers)):
+        raise invalid("with_clients", "needs zones as its target and its peers, as in `target: zone:a`")
+    _check_targets(entry, nodes, zones, processes)
+
+
+def _check_targets(
+    entry: Entry, nodes: Sequence[str], zones: Iterable[str] = (), processes: Sequence[str] = ()
+) -> None:
     names = [*nodes, *(ZONE_PREFIX + zone for zone in dict.fromkeys(zones))]
     targets = [*names, *NodeChoice, *ROLE_FORMS, *processes]
     for target in entry.targets:
@@ -62,7 +70,7 @@ def create_fault(target: Target, entry: Entry, names: Sequence[str]) -> NodeFaul
     """Return the injection of an entry into these nodes or zones. Raises InvalidArgument if they do not suit it."""
     nodes = target.expand(names)
     entry = replace(entry.aimed_at(nodes), peers=tuple(target.expand(entry.peers)))
-    check_entry(entry, target.nodes)
+    _check_targets(entry, target.nodes)
     return NODE_FAULTS[entry.kind](target, nodes, entry)
 
 

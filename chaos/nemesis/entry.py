@@ -48,6 +48,8 @@ class Entry:
     """The nodes, zones, roles or choices that the fault hits together with `target`."""
     inline: bool = False
     """Whether a sync that hangs blocks the node's event loop."""
+    with_clients: bool = False
+    """Whether a partition of zones also cuts their clients off."""
 
     @property
     def targets(self) -> tuple[str, ...]:

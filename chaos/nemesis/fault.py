@@ -130,6 +130,11 @@ class NodeFault(Fault):
         return ()
 
     @property
+    def client_zones(self) -> Sequence[str]:
+        """The zones that it cuts off together with their clients."""
+        return ()
+
+    @property
     def long_length_s(self) -> float:
         """How long it has to last to outlast the promised time."""
         return LONG_FAULT_TIMEOUTS * self.target.failover_unit_s

@@ -73,6 +73,10 @@ class RealTarget:
         return self.cluster.nodes
 
     @property
+    def zones(self) -> dict[str, str]:
+        return self.cluster.faults.zones()
+
+    @property
     def _local_cluster(self) -> LocalCluster:
         assert isinstance(self.cluster, LocalCluster), "`require_injectable` refuses faults that lose data"
         return self.cluster

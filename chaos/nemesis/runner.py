@@ -58,6 +58,7 @@ class Nemesis:
             entry=entry,
             delay_ms=fault.longest_delay_ms,
             links=fault.cut_links,
+            client_zones=fault.client_zones,
         )
 
     async def _inject_into_idle_shards(self, fault: NodeFault) -> None:

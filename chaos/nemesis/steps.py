@@ -53,6 +53,7 @@ class StepRunner:
         entry: int | None = None,
         delay_ms: float | None = None,
         links: Sequence[tuple[str, str]] = (),
+        client_zones: Sequence[str] = (),
     ) -> R:
         """Await `work` as `step` on each of `nodes`, record that, and return its result.
 
@@ -61,8 +62,9 @@ class StepRunner:
         """
         record = partial(self._log.record_fault, f=stored_fault_name(step), joint_fault=joint_fault, entry=entry)
         names = ", ".join(nodes)
+        reach: dict[str, Any] = {"links": list(links) or None, "client_zones": list(client_zones) or None}
         for node in nodes:
-            record("invoke", node=node, note=note or None, delay_ms=delay_ms, links=list(links) or None)
+            record("invoke", node=node, note=note or None, delay_ms=delay_ms, **reach)
         self.in_progress += 1
         try:
             async with asyncio.timeout(within_s):

@@ -48,6 +48,10 @@ class Target(Protocol):
         """The names of all nodes."""
 
     @property
+    def zones(self) -> Mapping[str, str]:
+        """The zone of each node, or ""."""
+
+    @property
     def killed(self) -> Collection[str]:
         """The nodes whose processes a fault has ended."""
 

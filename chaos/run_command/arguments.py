@@ -116,13 +116,16 @@ class RunArguments:
 def with_implied_values(
     arguments: RunArguments, context: typer.Context, quick_defaults: Mapping[str, object]
 ) -> RunArguments:
-    """Apply what --quick, an experiment file, --lock-ttl and a workload file imply. A later one takes precedence."""
+    """Apply what --quick, `zone`, an experiment file, --lock-ttl and a workload file imply. A later one prevails."""
 
     def imply(values: Mapping[str, Any]) -> RunArguments:
         return replace(arguments, **{name: value for name, value in values.items() if not was_passed(context, name)})
 
     if arguments.quick:
         arguments = imply(quick_defaults)
+    if arguments.name == "zone" and not arguments.file:
+        arguments = imply({"workload": f"{DEFAULT_WORKLOAD},{LOCK_WORKLOAD}"})
+        arguments = imply({} if was_passed(context, "duration") else {"rounds": 1})
     if arguments.file:
         arguments = imply(_read_experiment_file(arguments.file))
     if arguments.lock_ttl is not None and not arguments.name and arguments.workload == DEFAULT_WORKLOAD:

@@ -188,7 +188,11 @@ CLUSTER_PRESETS = (
     ),
     Preset(
         "zone",
-        """Kill each zone in turn under load, and check that every shard keeps a leader and loses no write.""",
+        """Lose each zone in turn, and show what the clients in each zone experience, in about two minutes.
+
+        Each zone is killed, and then cut off with its clients. Every shard must keep a leader and lose no write. Unless
+        --workload is given, `lock` runs too, with a holder in the lost zone. Unless --duration is, there is one round.
+        """,
         defaults=(("faults", "zone"), ("nodes", 6), ("zones", "a,b,c")),
         hidden_options="faults fencing",
     ),

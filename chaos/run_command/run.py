@@ -278,6 +278,8 @@ def print_verdict(
     document["outages"] = msgspec.to_builtins(findings.outages)
     if findings.timeline:
         document["timeline"] = msgspec.to_builtins(findings.timeline)
+    if findings.zones:
+        document["zones"] = msgspec.to_builtins(findings.zones)
     if findings.situations:
         document["situations"] = dict(findings.situations)
     if findings.faults_not_run:

@@ -12,7 +12,13 @@ from tenfold.chaos.nemesis.aiming import check_entry
 from tenfold.chaos.nemesis.catalog import FAULTS, NODE_FAULTS
 from tenfold.chaos.nemesis.entry import Entry
 from tenfold.chaos.nemesis.faults.clients import FAULTS_OF_CLIENTS
-from tenfold.chaos.nemesis.faults.holders import HOLDER_ENTRIES_MAX, LOCK_DELAY, TIMED_HOLDER_FAULTS, check_holder_entry
+from tenfold.chaos.nemesis.faults.holders import (
+    HOLDER_ENTRIES_MAX,
+    LOCK_DELAY,
+    TIMED_HOLDER_FAULTS,
+    check_holder_entry,
+    zone_of_holder,
+)
 from tenfold.chaos.nemesis.file_format import (
     TIMING_KEYS,
     WORKLOAD_KEYS,
@@ -36,6 +42,7 @@ from tenfold.chaos.selftest.workloads.requirements import load_model
 from tenfold.cluster.faults.commands import RUN, describe_other_commands
 from tenfold.cluster.faults.rule import INTEGER_MAX
 from tenfold.cluster.renamed import standard_fault_name
+from tenfold.cluster.ring.zones import require_zone
 
 KEYS = ("name", "cluster", *WORKLOAD_KEYS, "lock_ttl", "duration", "seed", "faults", "timeline")
 PROGRAM_KEYS = ("command", "processes")
@@ -106,9 +113,15 @@ class ExperimentFile:
 
     def timeline(self, nodes: Sequence[str], zones: Iterable[str], duration_s: float, seed: int) -> tuple[Entry, ...]:
         """Return the timeline for one run, in which options may have replaced the file's cluster and duration."""
-        self.check_entries(
-            lambda entry: None if entry.kind in TIMED_HOLDER_FAULTS else check_entry(entry, nodes, zones)
-        )
+        zones = list(zones)
+
+        def check(entry: Entry) -> None:
+            if entry.kind not in TIMED_HOLDER_FAULTS:
+                check_entry(entry, nodes, zones)
+            elif zone := zone_of_holder(entry):
+                require_zone("target", zone, zones)
+
+        self.check_entries(check)
         written, _ = read_timeline(self.fields, self._read_timed_entry, duration_s)
         drawn = list(draw_times(self.detailed_faults, written, duration_s, seed))
         if len(drawn) < len(self.detailed_faults):

@@ -236,6 +236,8 @@ class Event(msgspec.Struct, omit_defaults=True, gc=False):
     """In the completion of a connection that broke: when its first unanswered message was sent."""
     open_at_ns: int | None = None
     """In the same completion: the last time at which the connection was certainly open."""
+    zone: str | None = None
+    """The zone of the client that makes a request, if that is known, or of a holder that is lost with its zone."""
     tries: int = 1
     """How often the client sent the request, if it repeats requests itself."""
     lists: list[list[int]] | None = None
@@ -260,6 +262,8 @@ class Event(msgspec.Struct, omit_defaults=True, gc=False):
     """The longest delay that the fault adds to a message or a sync, jitter included."""
     links: list[tuple[str, str]] | None = None
     """The sources and destinations whose messages the fault blocks."""
+    client_zones: list[str] | None = None
+    """The zones that the fault cuts off together with their clients."""
 
     # Events of `CLUSTER`.
     voters: list[list[str]] | None = None
@@ -328,6 +332,7 @@ class Operation(msgspec.Struct, gc=False):
     client: int = 0
     argument: Json = None
     result: Json = None
+    zone: str | None = None
 
     @property
     def done_ns(self) -> int:
@@ -677,6 +682,7 @@ def _make_operation(invocation: Event, completion: Event | None) -> Operation:
         hidden_ms=invocation.hidden_ms,
         client=invocation.client,
         argument=invocation.argument,
+        zone=invocation.zone,
     )
     if completion is None:
         return operation

@@ -52,6 +52,7 @@ from tenfold.chaos.selftest.checkers.timeline import (
     find_timed_faults,
     timeline_start_ns,
 )
+from tenfold.chaos.selftest.checkers.zones import measure_zones
 from tenfold.chaos.selftest.history import ABORTED_BY_CALLER, FAILED_FAST, Header, History, HistoryError, Operation
 from tenfold.chaos.selftest.overlaps import withdraw_overlapping
 from tenfold.chaos.selftest.scenarios.findings import add_scenario_findings
@@ -61,6 +62,7 @@ from tenfold.chaos.selftest.service import scenarios_by_workload, scenarios_of, 
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadSpec
 from tenfold.chaos.selftest.workloads.registry import (
     DEFAULT_WORKLOAD,
+    LOCK_WORKLOAD,
     is_workload_file,
     load_modules,
     load_spec,
@@ -113,6 +115,7 @@ def check_history(history: History, path: Path) -> CheckResult:
         check,
         zero_s=zero_s,
         settings=describe_settings(history.header),
+        zones=measure_zones(history, getattr(check.workloads.get(LOCK_WORKLOAD), "lock_waits", ())),
         faults=find_reported_faults(history),
         disturbances=Disturbances(history),
         guarantees=withdraw_overlapping(with_advice_on_timeline(check.guarantees, history)),

@@ -7,8 +7,9 @@ between two requests of a client.
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from itertools import accumulate, pairwise
 from statistics import median
 from typing import NamedTuple
@@ -62,13 +63,24 @@ FIGURES = (
     Figure("p99_during_ms", "p99 latency during the faults", TAIL),
     Figure("elections", "elections", Scale(Preference.LOWER, resolution=1)),  # A split vote adds one.
     Figure("lock_wait_ms", "longest wait for a lock", TWO_TICKS),
+    Figure("zone_loss_wait_ms", "longest wait of the other zones when one is lost", TWO_TICKS),
 )
+WRITE_FROM_ZONE = "write_from_{}_ms"
+
+
+def list_figures(names: Iterable[str]) -> list[Figure]:
+    """Return `FIGURES`, and then a figure for each zone whose writes are among the measured `names`."""
+    matches = (re.fullmatch(WRITE_FROM_ZONE.format("(.+)"), name) for name in sorted(set(names)))
+    return [*FIGURES, *(Figure(match[0], f"a write from zone {match[1]}", MEDIAN) for match in matches if match)]
 
 
 def measure(history: History, check: CheckResult) -> dict[str, float]:
     """Return the figures by name. One that the run has not measured is left out."""
     result = check.result
     lock_waits_ms = [wait.wait_ms for wait in waits_of(check) if wait.wait_ms is not None]
+    zone_waits_ms = [
+        loss.longest_wait_ms for name, zone in check.zones.items() for loss in zone.losses if loss.lost_zone != name
+    ]
     figures = {
         "acknowledged_lost": result.acknowledged_lost if result.acknowledged > result.acknowledged_unverified else None,
         "max_unavailable_ms": None if history.program else result.max_unavailable_ms,
@@ -77,6 +89,8 @@ def measure(history: History, check: CheckResult) -> dict[str, float]:
         **_measure_latencies(history, check),
         "elections": _count_elections(history),
         "lock_wait_ms": max(lock_waits_ms, default=None),
+        "zone_loss_wait_ms": max(zone_waits_ms, default=None),
+        **{WRITE_FROM_ZONE.format(name): zone.write_ms for name, zone in check.zones.items()},
     }
     return {name: value for name, value in figures.items() if value is not None}
 

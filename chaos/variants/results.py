@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from tenfold.chaos.base.comparison import Comparison, Estimate, Rating, compare
 from tenfold.chaos.base.verdicts import Verdict, worst_verdict
-from tenfold.chaos.variants.figures import FIGURES, Figure
+from tenfold.chaos.variants.figures import Figure, list_figures
 from tenfold.chaos.variants.runs import Run
 
 
@@ -62,7 +62,8 @@ class Results:
     @property
     def figures(self) -> list[Figure]:
         """The figures that any variant has measured."""
-        return [figure for figure in FIGURES if any(variant.estimate(figure) for variant in self.variants)]
+        names = (name for variant in self.variants for run in variant.runs for name in run.figures)
+        return [figure for figure in list_figures(names) if any(variant.estimate(figure) for variant in self.variants)]
 
     @property
     def differing_settings(self) -> dict[str, list[str]]:
@@ -87,7 +88,7 @@ class Results:
 
     def rated(self, variant: Variant, rating: Rating) -> list[Figure]:
         """Return the figures in which a variant is better, or worse, than the baseline."""
-        cells = {figure: self.cell(variant, figure) for figure in FIGURES}
+        cells = {figure: self.cell(variant, figure) for figure in self.figures}
         return [
             figure for figure, cell in cells.items() if cell and cell.comparison and cell.comparison.rating is rating
         ]
@@ -105,7 +106,9 @@ class Results:
         return {
             "value": variant.value,
             "verdict": variant.verdict,
-            "figures": {figure.name: cell.to_document() for figure in FIGURES if (cell := self.cell(variant, figure))},
+            "figures": {
+                figure.name: cell.to_document() for figure in self.figures if (cell := self.cell(variant, figure))
+            },
             "runs": [
                 {"seed": run.seed, "verdict": run.verdict, "directory": str(run.directory), "figures": run.figures}
                 for run in variant.runs

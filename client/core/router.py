@@ -21,7 +21,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import NoReturn, cast
 
-from tenfold.client.core.distance import ZONE_VARIABLE, DistantChannel, zone_in_environment
+from tenfold.client.core.distance import ZONE_VARIABLE, DistantChannel, ZoneLinks, zone_in_environment
 from tenfold.client.core.outage import Observations, Outage
 from tenfold.client.core.relays import RelayedChannel, Relays
 from tenfold.client.core.retry import TRY_ANOTHER_NODE_CODES, classify_failure
@@ -74,7 +74,7 @@ class Router:
     ) -> None:
         self._dial = partial(self._dial_at_distance, dial) if zone else dial
         self._zone = zone
-        self._round_trips: dict[str, float] = {}  # by address
+        self._zone_links = ZoneLinks(zone)
         self._tasks = tasks
         self._clock = clock
         self._random = random
@@ -84,7 +84,9 @@ class Router:
         self._renewal_channels: dict[str, Channel] = {}  # by node
         self._avoid_until: dict[str, float] = {}  # by node
         choose = partial(self._choose_cluster, dial, addresses)
-        self._map = MapFollower(addresses, choose, self._channel_to, self._on_new_map, tasks, clock, random, limits)
+        self._map = MapFollower(
+            addresses, choose, self._channel_to, self._on_new_map, tasks, clock, random, limits, self._zone_links
+        )
         self._choose_tunnels = partial(choose_tunnels, dial, addresses)
         self.relays = Relays(lambda: self.placement.addresses, self._direct_channel, self._stop_avoiding, tasks)
         self.observations = Observations()
@@ -149,7 +151,7 @@ class Router:
         self.placement = new
         self.cluster_id = new.cluster_id
         self.epoch = new.epoch
-        self._round_trips = {
+        self._zone_links.round_trips_s = {
             new.addresses[node]: new.topology.round_trip_s(self._zone, zone) for node, zone in new.zones.items()
         }
         if new.topology.election_timeout_ms < ELECTION_TIMEOUT_MS:
@@ -236,7 +238,7 @@ class Router:
                 await channel.close()
 
     def _dial_at_distance(self, dial: Dial, address: str) -> Channel:
-        return DistantChannel(dial(address), lambda: self._round_trips.get(address, 0.0))
+        return DistantChannel(dial(address), self._zone_links, address)
 
     def _disconnect(self, node: str) -> None:
         """Close the connections to a node in the background."""
@@ -271,7 +273,9 @@ class Router:
     def _distance_to(self, node: str) -> tuple[float, bool]:
         """Return a sort key: the round trip to a node, and then whether it is in another zone."""
         placement = self.placement
-        return self._round_trips.get(placement.addresses[node], 0.0), placement.zones.get(node) != self._zone
+        return self._zone_links.round_trips_s.get(placement.addresses[node], 0.0), placement.zones.get(
+            node
+        ) != self._zone
 
     def note_not_leader(self, shard: int, node: str, hint: str) -> bool:
         """Record that `node` does not lead `shard`. Return True if `hint` names a leader that can be tried at once.

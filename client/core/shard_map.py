@@ -19,6 +19,7 @@ import math
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import aclosing, contextmanager, suppress
 
+from tenfold.client.core.distance import ZoneLinks
 from tenfold.client.core.retry import Retries, classify_failure, describe_error
 from tenfold.client.core.tasks import ClientClock, Tasks
 from tenfold.cluster.errors import Code, TenfoldError
@@ -109,8 +110,10 @@ class MapFollower:
         clock: ClientClock,
         random: Random,
         limits: Limits,
+        zone_links: ZoneLinks,
     ) -> None:
         self.placement: Placement | None = None
+        self._zone_links = zone_links
         self._seeds = seeds
         self._choose_cluster = choose_cluster
         self._attempts_until_choice = 0
@@ -269,7 +272,7 @@ class MapFollower:
 
     async def _watch_node(self, address: str) -> None:
         """Install each map that one node sends. Always ends with an exception."""
-        request = node_pb2.MapRequest(above_epoch=self.epoch)
+        request = node_pb2.MapRequest(above_epoch=self.epoch, zone=self._zone_links.zone)
         members = self.placement.addresses if self.placement is not None else {}
         node = next((node for node in members if members[node] == address), "")
         if self._wrong_nodes.pop(address, None):  # Any member will do, and one that has moved knows new addresses.
@@ -281,6 +284,7 @@ class MapFollower:
                     timeout.reschedule(None)  # The timeout applies only to the first map.
                     self._watch_behind_since = None
                     self._install(shard_map)
+                    self._zone_links.follow(shard_map)
         raise TenfoldError(Code.UNAVAILABLE, f"{address} did not send a shard map")
 
     def _first_map_timeout_s(self, address: str) -> float | None:

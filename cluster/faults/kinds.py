@@ -62,9 +62,9 @@ class Kind(StrEnum):
     PARTITION = "partition", FaultSpec(
         title="Network partition",
         summary="Cut the network between nodes.\n\n"
-        "The named nodes still reach each other, and clients still reach every node.",
+        "The named nodes still reach each other, and by default clients still reach every node.",
         meaning="The node could not exchange messages with other nodes, while clients could still reach it.",
-        parameters=(parameters.peers("--from", "Cut only from"), parameters.DIRECTION),
+        parameters=(parameters.peers("--from", "Cut only from"), parameters.DIRECTION, parameters.WITH_CLIENTS),
         at_endpoint=False,
     )
     LATENCY = "latency", FaultSpec(

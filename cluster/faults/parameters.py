@@ -105,6 +105,13 @@ DIRECTION = Parameter(
     "Affect traffic to the nodes (in), from the nodes (out), or in both directions.",
     "Direction",
 )
+WITH_CLIENTS = Parameter(
+    "with_clients",
+    "with_clients",
+    ValueType.FLAG,
+    False,
+    "Keep each client that declares a zone on that zone's side of the cut. The target must be whole zones.",
+)
 SKEW = Parameter(
     "skew", "amount_s", ValueType.DURATION, "0s", "Set the wall clock ahead by this, or back as in -5m.", "Skew", "5m"
 )

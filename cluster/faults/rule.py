@@ -85,6 +85,8 @@ class Rule:
     """Marks a fault that a gate offers only for stored plans, because the real service could not do it there."""
     blocking_s: float = 0.0
     """For this long after a slow-disk rule is added, a sync blocks the event loop. Removal cannot shorten that."""
+    with_clients: bool = False
+    """Whether a partition also applies to the clients that declare a zone, as if they were nodes of that zone."""
 
     @classmethod
     def from_arguments(cls, kind: Kind, target: Nodes, arguments: Mapping[str, object]) -> Rule:
@@ -108,6 +110,8 @@ class Rule:
         self._check_times()
         if not ID_PATTERN.fullmatch(self.id):
             raise invalid("id", f"{self.id!r} must be at most 64 letters, digits, dots, dashes and underscores")
+        if not isinstance(self.with_clients, bool):
+            raise invalid("with_clients", f"{self.with_clients!r}, must be true or false")
         if self.kind in ENDPOINT_KINDS:
             self._check_request_filter()
         elif not self.nodes:
@@ -260,6 +264,7 @@ class Rule:
             f"seed {self.seed}": self.seed is not None,
             f"{len(self.positions)} chosen requests": bool(self.positions),
             "writes only": self.writes_only,
+            "with clients": self.with_clients,
         }
         return ", ".join(text for text, is_set in is_set_by_text.items() if is_set)
 

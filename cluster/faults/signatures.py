@@ -29,7 +29,7 @@ class Requests(Lifetime, total=False):
 
 
 class PartitionMethod(Protocol[Handle_co]):
-    def __call__(self, *nodes: Nodes, **options: Unpack[Link]) -> Handle_co: ...
+    def __call__(self, *nodes: Nodes, with_clients: bool = ..., **options: Unpack[Link]) -> Handle_co: ...
 
 
 class LatencyMethod(Protocol[Handle_co]):

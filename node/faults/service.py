@@ -23,6 +23,7 @@ from typing import Any
 from google.protobuf.message import Message
 
 from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.faults.client_cuts import require_whole_zones
 from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.node_address import NodeAddress
 from tenfold.cluster.ports import Channel, ChannelBroken, Dial
@@ -52,6 +53,8 @@ class FaultService:
             node: address for node, address in seeds.items() if node != table.node
         }
         """Returns the address of each other node. It is replaced once the node knows the members."""
+        self.zones: Callable[[], Mapping[str, str]] | None = None
+        """Returns the zone of each member that has one. A node that is still starting cannot tell."""
         self._table = table
         self._cluster_id = cluster_id
         self._dial = dial
@@ -68,7 +71,11 @@ class FaultService:
         """Put a rule into effect on this node, and return the node's table."""
         if not request.id:
             raise invalid("id", "a rule needs an id")
-        self._table.add(Rule.from_message(request))
+        rule = Rule.from_message(request)
+        if rule.with_clients and self.zones is not None:
+            require_whole_zones(rule.nodes, self.zones())
+            require_whole_zones(rule.peers, self.zones())
+        self._table.add(rule)
         return self._table_message()
 
     async def remove(self, request: fault_pb2.RemoveFaultsRequest, _context: object) -> fault_pb2.FaultState:

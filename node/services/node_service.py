@@ -23,6 +23,9 @@ from typing import Protocol
 from xxhash import xxh3_64_intdigest
 
 from tenfold.cluster.errors import UNHEALTHY, Code, TenfoldError, invalid
+from tenfold.cluster.faults.client_cuts import find_cut_links
+from tenfold.cluster.faults.kinds import Kind
+from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.limits import Limits
 from tenfold.cluster.ports import Clock
 from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX
@@ -32,6 +35,7 @@ from tenfold.node.access.machine_rights import check_watch
 from tenfold.node.access.native import NativeGuard, filter_key_events
 from tenfold.node.engines.cache.native.gateway import SERVICE as CACHE_SERVICE
 from tenfold.node.engines.cache.native.gateway import CacheGateway
+from tenfold.node.faults.table import FaultTable
 from tenfold.node.faults.ticket import Origin
 from tenfold.node.placement.cluster_map import ClusterMap
 from tenfold.node.placement.local_shards import LocalShards
@@ -113,6 +117,7 @@ class NodeService:
         lost_peers: Callable[[], list[str]],
         status: Callable[[], node_pb2.StatusReply],
         stop: Callable[[], None],
+        faults: FaultTable,
         native_hook: NativeHook,
         guard: NativeGuard,
         relay: Relay,
@@ -121,6 +126,9 @@ class NodeService:
         self.draining = False  # The node is stopping and rejects new requests.
         self._shards = shards
         self._map = map
+        self._faults = faults
+        self._client_partitions: list[Rule] = []
+        faults.on_change.append(self._announce_client_partitions)
         self._ready_loop = ready_loop
         self._services = services
         self._clock = clock
@@ -566,15 +574,30 @@ class NodeService:
         return [*self._watch_limits.usage(), *(limit.usage() for limit in polls)]
 
     async def watch_map(self, request: node_pb2.MapRequest, context: CallContext) -> AsyncIterator[meta_pb2.ShardMap]:
-        """Stream the shard map: at once if it is newer than `above_epoch`, and then after every change."""
+        """Stream the shard map: at once if it is newer than `above_epoch`, and then after every change.
+
+        A client in a zone also learns which of its links are cut. That may have changed since its last map.
+        """
         changed = self._map.changed()  # Subscribe before each yield, so that a change during it is not missed.
-        if self._map.epoch > request.above_epoch:
-            yield self._map.with_addresses()
+        if self._map.epoch > (0 if request.zone else request.above_epoch):
+            yield self._map_for(request.zone)
         while not self.draining:
             await changed
             changed = self._map.changed()
             if self._map.epoch:  # A node that is still joining has no map.
-                yield self._map.with_addresses()
+                yield self._map_for(request.zone)
+
+    def _map_for(self, zone: str) -> meta_pb2.ShardMap:
+        shard_map = self._map.with_addresses()
+        if zone and self._client_partitions:
+            shard_map.cut_links.CopyFrom(find_cut_links(self._client_partitions, zone, self._map.zones()))
+        return shard_map
+
+    def _announce_client_partitions(self) -> None:
+        partitions = [rule for rule in self._faults.rules(Kind.PARTITION) if rule.with_clients]
+        if partitions != self._client_partitions:
+            self._client_partitions = partitions
+            self._map.wake_waiters()
 
     async def status(self, request: node_pb2.StatusRequest, context: CallContext) -> node_pb2.StatusReply:
         reply = self._status()

@@ -189,6 +189,7 @@ class ShardMap(_message.Message):
     ROUND_TRIPS_FIELD_NUMBER: _builtins.int
     BARRIERS_RAISED_FIELD_NUMBER: _builtins.int
     BARRIERS_ENDED_FIELD_NUMBER: _builtins.int
+    CUT_LINKS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     """16 bytes"""
     epoch: _builtins.int
@@ -226,6 +227,10 @@ class ShardMap(_message.Message):
 
     @_builtins.property
     def round_trips(self) -> _containers.RepeatedCompositeFieldContainer[Global___ZoneRoundTrip]: ...
+    @_builtins.property
+    def cut_links(self) -> Global___CutLinks:
+        """only in a reply to a client in a zone; never stored"""
+
     def __init__(
         self,
         *,
@@ -245,14 +250,41 @@ class ShardMap(_message.Message):
         round_trips: _abc.Iterable[Global___ZoneRoundTrip] | None = ...,
         barriers_raised: _builtins.int = ...,
         barriers_ended: _builtins.int = ...,
+        cut_links: Global___CutLinks | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["secrets", b"secrets"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["cut_links", b"cut_links", "secrets", b"secrets"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["barriers_ended", b"barriers_ended", "barriers_raised", b"barriers_raised", "cluster_id", b"cluster_id", "defaults", b"defaults", "election_timeout_ms", b"election_timeout_ms", "epoch", b"epoch", "leader_zone", b"leader_zone", "members", b"members", "rebalancing", b"rebalancing", "removed", b"removed", "replication_factor", b"replication_factor", "resets_begun", b"resets_begun", "resets_finished", b"resets_finished", "round_trips", b"round_trips", "secrets", b"secrets", "shards", b"shards"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["barriers_ended", b"barriers_ended", "barriers_raised", b"barriers_raised", "cluster_id", b"cluster_id", "cut_links", b"cut_links", "defaults", b"defaults", "election_timeout_ms", b"election_timeout_ms", "epoch", b"epoch", "leader_zone", b"leader_zone", "members", b"members", "rebalancing", b"rebalancing", "removed", b"removed", "replication_factor", b"replication_factor", "resets_begun", b"resets_begun", "resets_finished", b"resets_finished", "round_trips", b"round_trips", "secrets", b"secrets", "shards", b"shards"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ShardMap: _TypeAlias = ShardMap  # noqa: Y015
+
+@_typing.final
+class CutLinks(_message.Message):
+    """What injected partitions block between the clients of one zone and the nodes."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TO_NODES_FIELD_NUMBER: _builtins.int
+    FROM_NODES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def to_nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def from_nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        to_nodes: _abc.Iterable[_builtins.str] | None = ...,
+        from_nodes: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["from_nodes", b"from_nodes", "to_nodes", b"to_nodes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CutLinks: _TypeAlias = CutLinks  # noqa: Y015
 
 @_typing.final
 class ZoneRoundTrip(_message.Message):

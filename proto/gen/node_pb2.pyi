@@ -337,15 +337,19 @@ class MapRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     ABOVE_EPOCH_FIELD_NUMBER: _builtins.int
+    ZONE_FIELD_NUMBER: _builtins.int
     above_epoch: _builtins.int
+    zone: _builtins.str
+    """the client's; the first map then comes at once, and each has the zone's `cut_links`"""
     def __init__(
         self,
         *,
         above_epoch: _builtins.int = ...,
+        zone: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["above_epoch", b"above_epoch"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["above_epoch", b"above_epoch", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -7,6 +7,7 @@ from statistics import median
 import pytest
 
 from tenfold import Client, LocalCluster
+from tenfold.cluster.errors import StaleToken, TenfoldError
 from tests.chaos.selftest.sim.zone_world import ZONE_RTT, ZONES, simulated_put_ms
 from tests.process.command import run_json, tenfold
 from tests.process.protocol_drivers import Sqs
@@ -93,3 +94,23 @@ async def test_real_puts_take_as_long_as_the_simulated_ones():
         for zone in ZONES:
             simulated_ms = await asyncio.to_thread(simulated_put_ms, zone)
             assert await median_put_ms(cluster.directory, zone) == pytest.approx(simulated_ms, rel=0.2, abs=5)
+
+
+@pytest.mark.long
+async def test_a_zone_is_cut_off_with_its_clients():
+    async with LocalCluster(3, shards=1, zones=["a", "b", "c"], leaders="a") as cluster:
+        directory = cluster.directory
+        async with (
+            Client.from_directory(directory, zone="a") as holder,
+            Client.from_directory(directory, zone="b") as waiter,
+        ):
+            held = await holder.lock.acquire("job", ttl=2)
+            command = ("fault", "partition", "zone:a", "--with-clients")
+            assert "with clients" in str(await asyncio.to_thread(run_json, directory, *command))
+            successor = await waiter.lock.acquire("job", ttl=60, wait=30)
+            with pytest.raises(TenfoldError):
+                await holder.kv.put("result", "during the cut", deadline_s=1)
+            assert successor.token > held.token and await waiter.kv.get("result") is None
+            await cluster.faults.heal()
+            with pytest.raises(StaleToken):
+                await holder.kv.put("result", "late", if_fence=("job", held.token))

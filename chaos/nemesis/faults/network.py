@@ -1,4 +1,4 @@
-"""The faults of the network. Clients still reach every node, except under `client-partition`."""
+"""The faults of the network. Clients still reach every node, except under `client-partition` or `with_clients`."""
 
 from __future__ import annotations
 
@@ -36,6 +36,10 @@ class Partition(RuleFault):
         return (*ISOLATIONS.values(), ONE_LINK)
 
     @classmethod
+    def steps(cls) -> Sequence[Step]:
+        return (*super().steps(), WITH_CLIENTS)
+
+    @classmethod
     def draw(cls, target: Target, node: str, form: Step, draw: float) -> NodeFault:
         if form is ONE_LINK:
             peers = sorted(set(target.nodes) - {node})
@@ -45,6 +49,8 @@ class Partition(RuleFault):
 
     @property
     def step(self) -> Step:
+        if self.entry.with_clients:
+            return WITH_CLIENTS
         peers = self.entry.peers
         if len(self.nodes) == 1 and len(peers) in (0, len(self.target.nodes) - 1):
             return ISOLATIONS[self.entry.direction]
@@ -58,6 +64,11 @@ class Partition(RuleFault):
     @property
     def cut_links(self) -> Sequence[tuple[str, str]]:
         return [link for link in permutations(sorted(self.target.nodes), 2) if self.rule.affects_link(*link)]
+
+    @property
+    def client_zones(self) -> Sequence[str]:
+        zones = self.target.zones if self.entry.with_clients else {}
+        return sorted({zones[node] for node in self.nodes if node in zones})
 
 
 def _isolation(name: str, meaning: str) -> Step:
@@ -75,6 +86,11 @@ ISOLATIONS = {
 }
 ONE_LINK = Partition.plain_step()._replace(
     name="partition-pair", meaning="The node's messages to one other node were lost."
+)
+WITH_CLIENTS = Partition.plain_step()._replace(
+    name="partition-zone",
+    meaning="The node's zone was cut off together with its clients, and the clients of other zones could not reach it.",
+    effects=Effect.CUTS_LINKS | Effect.CUTS_CLIENTS,
 )
 
 

@@ -1,7 +1,7 @@
-"""The faults that take many nodes down at once: `kill-all`, `power` and `zone`.
+"""The faults that take many nodes down at once: `kill-all` and `power`.
 
 Their rounds record an ordinary `kill` and `restart` for each node, so that every checker knows that the node was down.
-`kill-all` and `power` are joint faults: their kills name them, and one event without a node follows when all are dead.
+Both are joint faults: their kills name them, and one event without a node follows when all are dead.
 """
 
 from __future__ import annotations
@@ -22,11 +22,8 @@ from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.local.power import cut_power, power_cut_mode
 from tenfold.cluster.protocols import PowerCutMode
-from tenfold.cluster.ring.zones import ZONE_PREFIX
 from tenfold.cluster.topology import Topology
 
-ZONE_OUTAGE_S = 10.0
-"""Long enough for Postgres to fail over too."""
 HEAD_START_S = 2.0
 """After all nodes were down, one runs alone for this long, so that clients reach a node without a majority."""
 PENDING_SYNCS = 2
@@ -185,32 +182,3 @@ class PowerCut(Kill):
 
     async def inject(self) -> None:
         await self.target.cut_power(self.nodes)
-
-
-class ZoneOutages(FaultRounds):
-    """Kills all nodes of each of the `--zones` in turn, for 10 s. Every shard must have a leader without them."""
-
-    steps = (Step("outage", "All nodes of the zone were down."),)
-    evidence = "outage"
-
-    async def run_round(self) -> None:
-        cluster = self._cluster
-        # A new cluster may still be moving its metadata shard, and a repair may have crowded a zone.
-        await self._steps.run("rebalance", "all zones", cluster.rebalance(), within_s=STEP_TIMEOUT_S)
-        for zone in sorted(set(cluster.settings.zones.values()) - {""}):
-            target = ZONE_PREFIX + zone
-            nodes = cluster.check_node_names([target])
-            await asyncio.gather(*(self._steps.run("kill", node, cluster.kill(node), note=target) for node in nodes))
-            await self._steps.run("outage", target, self._outlast_outage())
-            await self._restart_and_recover(*nodes)
-
-    async def _outlast_outage(self) -> None:
-        await asyncio.sleep(ZONE_OUTAGE_S)  # By then, a leader without a majority has stepped down.
-        await self._cluster.wait_ready()
-
-
-class Zone(Fault):
-    """Kill each zone in turn."""
-
-    name = "zone"
-    rounds = ZoneOutages

@@ -17,6 +17,7 @@ from tenfold.chaos.base.convergence import wait_until_converged
 from tenfold.chaos.base.situations import Situation
 from tenfold.chaos.nemesis.effects import Step
 from tenfold.chaos.nemesis.failover import FailoverObserver
+from tenfold.chaos.nemesis.faults.holders import ZoneHolders
 from tenfold.chaos.nemesis.steps import FaultLog, StepRunner
 
 if TYPE_CHECKING:
@@ -46,6 +47,8 @@ class FaultRounds:
     """The note of the kill with which a round begins, if the reports count that kill as this fault."""
     weight = 1.0
     """Its share of a run's duration, relative to that of all scheduled faults together."""
+    round_s = 0.0
+    """About how long a round takes, if that is much more than one fault with its recovery."""
     repeats_idle = False
     """Whether one more round follows while the workloads are idle."""
     is_slow_under_load = False
@@ -60,6 +63,10 @@ class FaultRounds:
     """The probes of `Moment.PENDING_SYNCS`, which a power cut stages."""
     ambush: RoundAmbush | None = None
     """Aims its faults, if the cluster allows that."""
+    zone_holders: ZoneHolders | None = None
+    """The lock workload, if the run has it."""
+    has_extensions = True
+    """Whether a workload uses more than the core services, which may fail over more slowly."""
     must_end: Callable[[], bool] = staticmethod(lambda: False)
     """Returns whether no further round may start."""
 

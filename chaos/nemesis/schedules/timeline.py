@@ -20,7 +20,7 @@ from tenfold.chaos.nemesis.catalog import has_effect
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.nemesis.entry import Entry, NodeChoice
 from tenfold.chaos.nemesis.fault import NodeFault
-from tenfold.chaos.nemesis.faults.holders import TIMED_HOLDER_FAULTS, TimedHolders
+from tenfold.chaos.nemesis.faults.holders import TIMED_HOLDER_FAULTS, TimedHolders, ZoneHolders
 from tenfold.chaos.nemesis.runner import Nemesis
 from tenfold.chaos.nemesis.schedules.staged import TimelineProbes
 from tenfold.chaos.nemesis.target import Target
@@ -153,13 +153,19 @@ class Timeline:
                 if self._probes is not None:
                     self._probes.release(position)
             self._planned_ends_s[fault] = at_s + for_s
+            note_reconnection = self._note_cut_off(fault)
             is_late = self._elapsed_s() - at_s > min(LATE_S, for_s / 2)  # Ending on time would then leave too little.
             await asyncio.sleep(for_s if is_late else at_s + for_s - self._elapsed_s())
             while _lacks_running_node(self._target, entry.kind):
                 await asyncio.sleep(POLL_S)
             await self._nemesis.undo(fault)
+            note_reconnection()
             del self._planned_ends_s[fault]
             self._recoveries.append(self._nemesis.start_task(self._nemesis.recover(fault, position), "recovery"))
+
+    def _note_cut_off(self, fault: NodeFault) -> Callable[[], None]:
+        holders = self._holders
+        return holders.note_cut_off(fault.client_zones) if isinstance(holders, ZoneHolders) else lambda: None
 
     async def _prepare_probes(self, position: int) -> Entry:
         """Start the probes shortly before an entry's first time. Return the entry, with a random target now chosen."""

@@ -44,6 +44,8 @@ class FaultPeriod:
     """The entry of the timeline that asked for it."""
     undoing_ns: int = 0
     """When the step began that ended a lasting fault, such as the restart, or 0 if none did."""
+    client_zones: Sequence[str] = ()
+    """The zones that were cut off together with their clients."""
 
     @property
     def step(self) -> Step:
@@ -94,6 +96,7 @@ def find_fault_periods(history: History) -> list[FaultPeriod]:
             period.entry = event.entry
             period.delay_ms = event.delay_ms
             period.cut_links = event.links or ()
+            period.client_zones = event.client_zones or ()
             periods.append(period)
             if step.undo_step:
                 lasting[subject] = recovering[subject] = period

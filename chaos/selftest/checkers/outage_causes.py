@@ -84,7 +84,7 @@ def _is_due_to_fault(finding: _Finding) -> bool:
 def _find_obstacles(stall: Stall, evidence: OutageEvidence) -> list[Obstacle]:
     """A request that names no shard may have needed any data shard."""
     shards = [stall.shard] if stall.shard is not None else [shard for shard in evidence.shards if shard != META_SHARD]
-    return [obstacle for shard in shards for obstacle in evidence.obstacles(shard, stall.interval)]
+    return [obstacle for shard in shards for obstacle in evidence.obstacles(shard, stall.interval, stall.cut_zone)]
 
 
 def _covered_ns(intervals: Iterable[Interval], stall: Stall) -> float:
@@ -97,6 +97,8 @@ def _explain(stall: Stall, evidence: OutageEvidence) -> _Finding:
     extended = (Interval(one.interval.start_ns, one.interval.end_ns + catch_up_ns) for one in obstacles)
     if _covered_ns(extended, stall) < EXPLAINED_SHARE_MIN * stall.length_ns:
         return _Finding(stall, OutageCause.UNEXPLAINED, [])
+    if stall.cut_zone:  # No election would have helped them.
+        obstacles = [obstacle for obstacle in obstacles if obstacle.cause is OutageCause.CLIENTS_CUT_OFF] or obstacles
     by_cause = group_by_key((obstacle.cause, obstacle) for obstacle in obstacles)
     lengths_ns = {cause: _covered_ns((one.interval for one in group), stall) for cause, group in by_cause.items()}
     cause = max(lengths_ns, key=lambda cause: (lengths_ns[cause], cause is OutageCause.NO_MAJORITY))
@@ -176,6 +178,8 @@ def _create_outage(group: Sequence[_Finding], circumstances: _Circumstances) -> 
         description = f"{_name_requests(stalls, shards)} got no answer for {length}; {circumstances.describe(stalls)}"
     else:
         description = _describe_with_recovery(group[0], _name_shards(shards), length, obstacles)
+        if longest.cut_zone and cause is OutageCause.CLIENTS_CUT_OFF:
+            description = f"in zone {longest.cut_zone}, {description}"
     return Outage(
         start_s=round(shown_s(longest.interval.start_ns), 3),
         duration_s=round(longest.length_ns / SECOND_NS, 4),

@@ -7,6 +7,8 @@ Such a period is an *obstacle*. It rests on the recorded faults, voters and lead
   leader had no fault, it begins two election timeouts before the next leader is seen, and a planned transfer has none.
   It explains only `ELECTION_TIMEOUTS_MAX` timeouts from its start, and from each return of the majority.
 * The clients are cut off while a fault keeps them from a leader that can lead, or from all voters.
+* A partition `with_clients` cuts only some clients off. If the zone of a request is not recorded, the partition
+  explains its wait only if that lasted until the end, and the canary, which is in no zone, got an answer meanwhile.
 """
 
 from __future__ import annotations
@@ -22,6 +24,7 @@ from tenfold.chaos.base.outage import OutageCause
 from tenfold.chaos.nemesis.catalog import SILENT
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.nemesis.target import failover_unit_s
+from tenfold.chaos.selftest.checkers.availability import CANARY
 from tenfold.chaos.selftest.checkers.disturbances import Leadership, find_leaderships
 from tenfold.chaos.selftest.checkers.excuses import SECOND_NS
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_fault_periods
@@ -44,6 +47,8 @@ UNREACHABLE = "unreachable"
 
 BROKEN_LINKS = "broken-links"
 """The event of `CLUSTER` with which `chaos watch` records the `links` that the nodes report as broken from now on."""
+HEALING_NS = SECOND_NS
+"""A partition may be gone this long before its end is recorded."""
 SILENCE_TIMEOUTS = 2
 """A follower campaigns after at most this many election timeouts without its leader."""
 ELECTION_TIMEOUTS_MAX = 5
@@ -94,17 +99,35 @@ class OutageEvidence:
         nodes = {node for voters in self._voters.values() for seen in voters for group in seen.sets for node in group}
         self._stretches = list(_split_at_faults(history, nodes))
         self._obstacles: dict[int, list[Obstacle]] = {}
+        self._zone_cuts = [fault for fault in find_fault_periods(history) if fault.client_zones]
+        self._canary_answers = [
+            event for event in history.cluster_events if (event.f, event.type, event.protocol) == (CANARY, "ok", None)
+        ]
 
     @property
     def shards(self) -> list[int]:
         """The shards whose voters the history names."""
         return sorted(self._voters)
 
-    def obstacles(self, shard: int, interval: Interval) -> list[Obstacle]:
-        """Return the obstacles of a shard that overlap the interval."""
+    def obstacles(self, shard: int, interval: Interval, cut_zone: str = "") -> list[Obstacle]:
+        """Return the obstacles of a shard that overlap the interval, for clients that may be in a `cut_zone`."""
         if shard not in self._obstacles:
             self._obstacles[shard] = self._find_obstacles(shard) if shard in self._voters else []
-        return [obstacle for obstacle in self._obstacles[shard] if overlap_ns(obstacle.interval, interval)]
+        overlapping = [obstacle for obstacle in self._obstacles[shard] if overlap_ns(obstacle.interval, interval)]
+        return [*overlapping, *self._find_cut_zones(shard, interval, cut_zone)]
+
+    def _find_cut_zones(self, shard: int, wait: Interval, cut_zone: str) -> Iterator[Obstacle]:
+        for cut in self._zone_cuts:
+            start_ns, end_ns = max(cut.start_ns, wait.start_ns), min(cut.end_ns, wait.end_ns)
+            if start_ns >= end_ns or shard not in self._voters:
+                continue
+            answers_ns = (answer.time for answer in self._canary_answers if answer.shard == shard)
+            has_served_others = any(start_ns < answer_ns < end_ns for answer_ns in answers_ns)
+            if cut_zone in cut.client_zones or (has_served_others and cut.end_ns <= wait.end_ns + HEALING_NS):
+                voters = {voter for voters in self._voters_at(shard, start_ns) for voter in voters}
+                beyond = sorted(node for node in voters if (cut.target, node) in cut.cut_links)
+                interval = Interval(cut.start_ns, cut.end_ns)
+                yield Obstacle(shard, OutageCause.CLIENTS_CUT_OFF, interval, dict.fromkeys(beyond, UNREACHABLE))
 
     def _find_obstacles(self, shard: int) -> list[Obstacle]:
         health = []
@@ -213,7 +236,9 @@ def _split_at_faults(history: History, nodes: set[str]) -> Iterator[_Stretch]:
         active = [fault for fault, in_force in faults if overlap_ns(in_force, interval)]
         if not active:
             continue
-        unreachable = {fault.target for fault in active if fault.step.effects & Effect.CUTS_CLIENTS}
+        unreachable = {
+            fault.target for fault in active if fault.step.effects & Effect.CUTS_CLIENTS and not fault.client_zones
+        }
         if any(overlap_ns(hold, interval) for hold in holds):
             unreachable = nodes
         failures = {

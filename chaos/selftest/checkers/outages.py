@@ -67,6 +67,8 @@ class Stall(NamedTuple):
     workload: str
     shard: int | None
     interval: Interval
+    cut_zone: str = ""
+    """Set if the requests are those of the clients that a partition had cut off with this zone."""
 
     @property
     def length_ns(self) -> int:
@@ -90,7 +92,41 @@ def was_answered(request: Operation) -> bool:
 
 
 def _measured_requests(history: History) -> list[Operation]:
-    """Return the requests that show whether a shard answers. Of one that waits on purpose, only the end shows that."""
+    """Return the requests that show whether a shard answers. Those of a zone that was cut off do not."""
+    cuts = _find_zone_cuts(history)
+    return [request for request in _timed_requests(history) if not any(_meets(request, cut) for cut in cuts)]
+
+
+def _find_zone_cuts(history: History) -> list[FaultPeriod]:
+    """Return one period for each partition `with_clients`, although the history has one for each of its nodes."""
+    cuts: list[FaultPeriod] = []
+    for fault in find_reported_faults(history):
+        is_known = any(cut.client_zones == fault.client_zones and fault.start_ns < cut.end_ns for cut in cuts)
+        if fault.client_zones and not is_known:
+            cuts.append(fault)
+    return cuts
+
+
+def _meets(request: Operation, cut: FaultPeriod) -> bool:
+    return request.zone in cut.client_zones and cut.start_ns < request.done_ns and request.invoked_ns < cut.end_ns
+
+
+def find_stalls_of_cut_zones(history: History) -> list[Stall]:
+    """Return the waits of the clients that were cut off with their zone, while a shard may have served others."""
+    cuts = _find_zone_cuts(history)
+    requests = _timed_requests(history) if cuts else []
+    return [
+        Stall(of_part[0].workload, of_part[0].shard, wait, zone)
+        for cut in cuts
+        for zone in cut.client_zones
+        for _, of_part in _split_by_part([one for one in requests if one.zone == zone and _meets(one, cut)])
+        for wait in _find_waits(of_part, of_part[-1].done_ns)
+        if wait.end_ns - wait.start_ns >= LONG_OUTAGE_MS * 1e6
+    ]
+
+
+def _timed_requests(history: History) -> list[Operation]:
+    """Return the requests with their times. Of one that waits on purpose, only the end shows that a shard answers."""
     if history.program:  # The operations of a workload file may sleep or wait.
         return []
     return [
@@ -115,7 +151,7 @@ def find_stalls(history: History) -> list[Stall]:
         for wait in waits
         if wait.end_ns - wait.start_ns >= SHORT_OUTAGE_MS * 1e6 and any(_overlapping([wait], one) for one in faults)
     ]
-    return [*stalls, *find_stalls_without_fault(history)]
+    return [*stalls, *find_stalls_of_cut_zones(history), *find_stalls_without_fault(history)]
 
 
 def find_outages(history: History) -> list[FaultOutage]:

@@ -29,6 +29,7 @@ from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
 from tenfold.chaos.selftest.checkers.injected_faults import injected_faults
 from tenfold.chaos.selftest.checkers.timeline import TimedFault
+from tenfold.chaos.selftest.checkers.zones import ZoneFigures
 from tenfold.chaos.selftest.history import MISMATCH, History, Operation
 from tenfold.cluster.errors import Code
 
@@ -156,6 +157,7 @@ class CheckResult:
     zero_s: float = 0.0
     """The time of the run from which the findings count. Reports must use `counting_from` with it."""
     timeline: Sequence[TimedFault] = ()
+    zones: Mapping[str, ZoneFigures] = field(default_factory=dict)
     ended_early: bool = False
     """Whether the run was interrupted, or its cluster did not recover."""
     lost_writes: Sequence[Operation] = ()

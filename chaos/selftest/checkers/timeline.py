@@ -53,7 +53,8 @@ class WaitParts(msgspec.Struct, frozen=True):
 class LockWait(msgspec.Struct, frozen=True):
     """One lock of a holder that an entry has hit, as `--json` prints it. Only one that passed on has a wait."""
 
-    entry: int
+    entry: int | None
+    """None for the holder of a zone that was lost."""
     fault: str
     at_s: float
     holder: str
@@ -69,6 +70,8 @@ class LockWait(msgspec.Struct, frozen=True):
     """The shard's changes of leader during the wait, such as `n2 to n3`."""
     late_write_refused: bool = False
     """Whether the former holder wrote with its token again, and was refused."""
+    zone: str = ""
+    """The holder's zone, if it had one. The next holder was then in another."""
 
 
 def entries_of(history: History) -> list[Entry]:

@@ -41,6 +41,7 @@ from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.layout import MASTER_KEYS, Layout
 from tenfold.cluster.local.node_log import copy_log
+from tenfold.cluster.ring.zones import zones_of
 from tenfold.cluster.topology import Topology
 
 HISTORY = "history.jsonl"
@@ -71,7 +72,8 @@ async def describe_cluster(cluster: ClusterHandle) -> dict[str, object]:
     replicas = {str(shard.id): [replica.node for replica in shard.replicas] for shard in shard_map.shards}
     data_shards = len(shard_map.shards) - 1  # without the metadata shard
     timeout_s = Topology.of(shard_map).election_timeout_s
-    return {"nodes": cluster.nodes, "shards": data_shards, "replicas": replicas, "election_timeout_s": timeout_s}
+    layout = {"nodes": cluster.nodes, "shards": data_shards, "replicas": replicas, "election_timeout_s": timeout_s}
+    return layout | ({"zones": zones} if (zones := zones_of(shard_map)) else {})
 
 
 def read_checkable_history(path: Path) -> History:

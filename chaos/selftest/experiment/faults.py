@@ -21,7 +21,7 @@ from tenfold.chaos.nemesis.catalog import fault_named, step_named
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.nemesis.failover import Moment
 from tenfold.chaos.nemesis.faults.clock import ClockFaults
-from tenfold.chaos.nemesis.faults.holders import TimedHolders
+from tenfold.chaos.nemesis.faults.holders import TimedHolders, ZoneHolders
 from tenfold.chaos.nemesis.faults.process import Kill, Pause
 from tenfold.chaos.nemesis.runner import Nemesis
 from tenfold.chaos.nemesis.schedules.moments import MomentStager
@@ -41,6 +41,7 @@ from tenfold.chaos.selftest.history import FAILED_FAST, Recorder
 from tenfold.chaos.selftest.progress import Notice, Phase
 from tenfold.chaos.selftest.recovery.monitor import RecoveryMonitor
 from tenfold.chaos.selftest.scenarios.failovers import FailoverProbes
+from tenfold.chaos.selftest.service import CORE_SERVICES
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, run_together
 from tenfold.client.core.tasks import cancel_and_wait
 from tenfold.cluster.handle import ClusterHandle
@@ -139,6 +140,8 @@ class FaultPhase:
         rounds.probes = self.probes
         rounds.pending_sync_probes = self.moments.get(Moment.PENDING_SYNCS)
         rounds.ambush = ambush
+        rounds.zone_holders = next((load for load in self.workloads if isinstance(load, ZoneHolders)), None)
+        rounds.has_extensions = not set(options.workloads).issubset(CORE_SERVICES)
         rounds.must_end = self.must_end.is_set
         effects = step_named(rounds.evidence).effects
         await run_together(workload.before_rounds(effects) for workload in self.workloads)

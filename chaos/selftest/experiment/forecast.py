@@ -65,7 +65,9 @@ def fault_phases(options: Options) -> list[Phase]:
     for name in options.faults:
         if rounds := fault_named(name).rounds:
             timed_s = 0.0 if options.rounds else rounds.weight * options.share_s
-            expected_s = timed_s + (options.rounds or 1) * (fault_s + (SPRINT_S if options.has_tour else 0))
+            expected_s = timed_s + (options.rounds or 1) * (
+                max(fault_s, rounds.round_s) + (SPRINT_S if options.has_tour else 0)
+            )
             phases.append(Phase(f"injecting faults: {standard_fault_name(name)}", expected_s, timed_s=timed_s))
     chain = [healing_phase(reading_phase(options))]
     for phase in reversed(phases):

@@ -147,17 +147,24 @@ class Options(msgspec.Struct, frozen=True):
         return [moment for moment in Moment if is_wanted[moment]]
 
     @property
+    def measures_zones(self) -> bool:
+        """Whether the run is light, because its result is the latency of each zone, which a busy host would distort."""
+        return self.all_faults == ["zone"] and self.rate is None and not self.require and not self.has_many_workloads
+
+    @property
     def obstacle_to_probes(self) -> str:
         """What must change for the run to get probes and sequences, or ""."""
         if self.is_crowded:  # On a saturated host, most probes miss their occasion.
             return f"run fewer than {CROWDED_WORKLOADS_MIN} workloads at once"
+        if self.measures_zones:
+            return "pass --rate, without which the fault zone runs only a light load"
         return "run `tenfold chaos run`" if self.is_brief else ""
 
     @property
     def intensity(self) -> float:
         """The share of its usual rate at which a workload runs, unless `rate` sets its pace."""
         if not self.has_many_workloads:
-            return 1.0
+            return REDUCED_INTENSITY if self.measures_zones else 1.0
         is_reduced = self.rate is None or self.is_crowded or self.favours_sequences
         return REDUCED_INTENSITY if is_reduced else SELF_PACED_INTENSITY
 

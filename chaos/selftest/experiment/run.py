@@ -8,6 +8,7 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, suppress
 from functools import partial
+from itertools import cycle, islice
 from pathlib import Path
 from typing import NamedTuple
 
@@ -63,11 +64,12 @@ from tenfold.chaos.selftest.recovery.limits import use_small_limits
 from tenfold.chaos.selftest.recovery.monitor import RecoveryMonitor
 from tenfold.chaos.selftest.recovery.node_logs import NodeLogs
 from tenfold.chaos.selftest.recovery.protocol_canary import ProtocolCanary
+from tenfold.chaos.selftest.recovery.zone_writers import ZoneWriters
 from tenfold.chaos.selftest.scenarios.failovers import FailoverProbes
 from tenfold.chaos.selftest.scenarios.runner import ScenarioRunner
 from tenfold.chaos.selftest.tap.connections import follow_partitions
 from tenfold.chaos.selftest.waiting import wait_with_progress
-from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, run_together, start_task
+from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, run_together, start_task, start_task_in_zone
 from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, FinalCheck, ProcessContext, WorkloadContext
 from tenfold.chaos.selftest.workloads.registry import load_spec, shown_workload_name
 from tenfold.client.clusters import create_client
@@ -76,6 +78,7 @@ from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.local.power import prepare_for_power_cuts
 from tenfold.cluster.renamed import standard_fault_name
+from tenfold.cluster.ring.zones import zones_of
 from tenfold.cluster.topology import Topology
 
 CLIENTS = 4
@@ -233,7 +236,7 @@ class _Experiment:
                 await stack.enter_async_context(self._canary_client)
                 await self._inject_while_idle(recorder)
                 await stack.enter_async_context(self._open_workloads)
-                context = self._create_context(recorder, slots)
+                context = self._create_context(recorder, slots, await find_client_zones(self._cluster))
                 await self._run_workloads(await self._open_all(context), context)
         finally:
             files = sorted(self._worker_histories.glob("*/*.jsonl"))
@@ -270,7 +273,7 @@ class _Experiment:
             finally:
                 await nemesis.heal()
 
-    def _create_context(self, recorder: Recorder, slots: Sequence[ClientSlot]) -> WorkloadContext:
+    def _create_context(self, recorder: Recorder, slots: Sequence[ClientSlot], zones: Sequence[str]) -> WorkloadContext:
         """Return what all workloads share."""
         options = self._options
         processes = ProcessContext(
@@ -285,6 +288,7 @@ class _Experiment:
             logs=self._logs,
             intensity=options.intensity,
             topology=options.topology,
+            zones=zones,
             cluster=self._cluster,
             small_limits=options.small_limits,
         )
@@ -407,7 +411,18 @@ class _Experiment:
         inspect: Callable[[], Awaitable[None]],
     ) -> None:
         """Inject the faults, and observe meanwhile whether the cluster serves."""
-        async with self._monitor.observing_service(self._canary_client, nemesis):
+
+        def must_rest(shard: int) -> bool:
+            return shard in nemesis.resting_shards or any(workload.quiet for workload in workloads)
+
+        clients = {
+            zone: follow_partitions(create_client(self._cluster, zone=zone), self._links)
+            for zone in await find_client_zones(self._cluster)
+        }
+        writers = ZoneWriters(
+            recorder, self._options.shards, self._monitor.voters_of, nemesis.target.failover_unit_s, must_rest
+        )
+        async with self._monitor.observing_service(self._canary_client, nemesis), writers.writing(clients):
             await FaultPhase(
                 cluster=self._cluster,
                 options=self._options,
@@ -425,19 +440,25 @@ class _Experiment:
             ).run()
 
 
+async def find_client_zones(cluster: ClusterHandle) -> list[str]:
+    shard_map = await cluster.shard_map()
+    return Topology.of(shard_map).client_zones(zones_of(shard_map).values())
+
+
 async def open_client_slots(
     stack: AsyncExitStack, cluster: ClusterHandle, links: ClientLinks | None = None
 ) -> list[ClientSlot]:
     """Open `CLIENTS` clients, each with its own connections and session. `stack` closes them.
 
     A slot is a client together with the function that starts the tasks that use it. All workloads share the slots.
-    Faults can cut the clients off through `links`. If zones are at a distance, the clients are placed in them in turn.
+    Faults can cut the clients off through `links`. The clients are placed in the zones in turn.
     """
-    topology = Topology.of(await cluster.shard_map())
-    clients = [create_client(cluster, zone=topology.client_zone(position)) for position in range(CLIENTS)]
-    return [
-        ClientSlot(await stack.enter_async_context(follow_partitions(client, links)), start_task) for client in clients
-    ]
+    zones = await find_client_zones(cluster) or [""]
+    slots = []
+    for zone in islice(cycle(zones), CLIENTS):
+        client = follow_partitions(create_client(cluster, zone=zone), links)
+        slots.append(ClientSlot(await stack.enter_async_context(client), partial(start_task_in_zone, zone), zone))
+    return slots
 
 
 async def inject_kills(cluster: LocalCluster, duration_s: float, seed: int, path: Path, progress: Progress) -> int:

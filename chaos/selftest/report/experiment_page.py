@@ -49,6 +49,7 @@ from tenfold.chaos.selftest.report.services import SERVICE_COLUMNS, describe_loc
 from tenfold.chaos.selftest.report.timeline_table import timeline_section
 from tenfold.chaos.selftest.report.violations import Explanation, explain_violations
 from tenfold.chaos.selftest.report.witnesses import draw_witness
+from tenfold.chaos.selftest.report.zones import zones_section
 from tenfold.chaos.selftest.verdict import workload_names
 from tenfold.chaos.selftest.workloads.registry import shown_workload_name
 from tenfold.cluster.renamed import standard_fault_name
@@ -80,6 +81,7 @@ def write_experiment_report(path: Path, history: History, check: CheckResult, ti
     explanations = [] if history.program else explain_violations(check)
     clients = clients_section(page, history)
     sections = [
+        zones_section(page, history, check.zones),
         None if history.program else clients,
         None if history.program else summary_section(check, explanations),
         lock_waits_section(check),

@@ -52,7 +52,8 @@ def _longest_first(wait: LockWait) -> tuple[bool, int]:
 
 
 def _row(wait: LockWait) -> list[str]:
-    subject = [f"{wait.fault} at {wait.at_s:.1f} s", str(wait.shard)]
+    place = f" in {wait.zone}" if wait.zone else ""
+    subject = [f"{wait.fault}{place} at {wait.at_s:.1f} s", str(wait.shard)]
     parts = wait.parts
     if wait.wait_ms is None or parts is None:
         is_kept = wait.outcome is WaitOutcome.KEPT

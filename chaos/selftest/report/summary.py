@@ -39,7 +39,7 @@ from tenfold.chaos.selftest.report.guarantee_table import (
     is_open_or_violated,
     undecided_lines,
 )
-from tenfold.chaos.selftest.report.lock_waits import lock_wait_lines, lock_waits_markdown
+from tenfold.chaos.selftest.report.lock_waits import lock_wait_lines, lock_waits_markdown, waits_of
 from tenfold.chaos.selftest.report.node_faults import count_faults
 from tenfold.chaos.selftest.report.outage_lines import OUTAGE_COLUMNS, describe_outage, outage_lines, outage_rows
 from tenfold.chaos.selftest.report.services import (
@@ -59,6 +59,7 @@ from tenfold.chaos.selftest.report.violations import (
     explanation_lines,
     number_steps,
 )
+from tenfold.chaos.selftest.report.zones import zone_lines, zones_markdown
 from tenfold.cluster.renamed import standard_fault_name
 
 # How many findings of each category are shown.
@@ -125,7 +126,9 @@ def _screen(check: CheckResult, lines_max: int) -> list[str]:
         *_first_findings(f"{check.low_confidence_label}: ", check.shown_low_confidence_reasons, limit),
     ]
     above, below = _paragraphs(totals, outage_lines(check.outages)), _paragraphs(map(one_line, remarks))
-    below += _paragraphs(lock_wait_lines(check))
+    # The table of a zone's loss has the longest wait for the locks that were held there.
+    has_other_waits = not check.zones or any(wait.entry is not None for wait in waits_of(check))
+    below += _paragraphs(zone_lines(check.zones), lock_wait_lines(check) if has_other_waits else ())
     below += _tables(check, lines_max - len(above) - len(below))
     explanations = explain_violations(check)
     # If many services have a violation, their explanations push the rest off the screen.
@@ -252,6 +255,7 @@ def _report_lines(path: Path, history: History, check: CheckResult, progress: Pr
         yield "* skipped: " + markdown_text(f"{standard_fault_name(kind)}: {reason}")
     yield f"* options: {markdown_code(msgspec.json.encode(history.header.options).decode())}"
     yield from timeline_markdown(history, check.timeline)
+    yield from zones_markdown(check.zones)
     yield from lock_waits_markdown(check)
     yield from findings_section(check)
     yield from check.sections(path.parent, progress)

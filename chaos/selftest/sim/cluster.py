@@ -144,6 +144,8 @@ class SimCluster:
         """Each node's address in the configuration files. A node that moves alone does not update these."""
         self.clients: list[Client] = []
         self.client_processes: list[Process] = []
+        self.client_zones: dict[str, str] = {}
+        """The zone of each machine of clients that has one."""
         self.canary_process = Process("canary", HostClock(loop))
         """The process from which `service_oracle.py` asks a shard."""
         self.sidecar_factories: list[Callable[[SimCluster, Host], NodeSidecar]] = []
@@ -516,16 +518,21 @@ class SimCluster:
     async def start_clients(self, deadline_s: float) -> None:
         """Start a client in each client process, and wait until it has a shard map. Raises TenfoldError.
 
-        `deadline_s` is the clients' default time limit for a request. If zones are at a distance, the clients are
-        placed in them in turn.
+        `deadline_s` is the clients' default time limit for a request. The clients are placed in the zones in turn.
         """
         for position, process in enumerate(self.client_processes):
-            zone = self.topology.client_zone(position)
+            zone = self.place_client(process.host, position)
             client = self.client(
                 process.host, list(self.network.names), process.clock, deadline_s=deadline_s, zone=zone
             )
             await self.loop.start(process, client.start(), "client")
             self.clients.append(client)
+
+    def place_client(self, host: str, position: int) -> str:
+        """Put the machine of a client into the zone whose turn it is, and return that, or "" if there are no zones."""
+        if zone := self.topology.client_zone(position, self.zones.values()):
+            self.client_zones[host] = zone
+        return zone
 
     def client(self, name: str, addresses: list[str], clock: Clock, **options: Any) -> Client:
         """Create a client, which the caller starts in the process that will use it. `options` go to `Client`.

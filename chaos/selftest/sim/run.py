@@ -38,6 +38,7 @@ from tenfold.chaos.selftest.checkers.guarantees import Assessment, GuaranteeResu
 from tenfold.chaos.selftest.checkers.node_exceptions import Causes, parse_tracebacks
 from tenfold.chaos.selftest.checkers.replicas import find_disagreements
 from tenfold.chaos.selftest.checkers.timeline import TimedFault, find_timed_faults
+from tenfold.chaos.selftest.checkers.zones import ZoneFigures
 from tenfold.chaos.selftest.overlaps import withdraw_overlapping
 from tenfold.chaos.selftest.recovery.limits import BACKGROUND_WORK
 from tenfold.chaos.selftest.scenarios.scenario import InBackground
@@ -87,6 +88,7 @@ from tenfold.chaos.selftest.sim.workloads.base import (
 )
 from tenfold.chaos.selftest.sim.workloads.combined import CombinedWorkload, load_workload
 from tenfold.chaos.selftest.sim.workloads.sequences import INTENSITY, SimulatedSequences, limits_for_sequences
+from tenfold.chaos.selftest.sim.zones import SimulatedZoneWriters
 from tenfold.chaos.selftest.workloads.registry import is_workload_file
 from tenfold.chaos.selftest.workloads.user.evidence import Evidence
 from tenfold.chaos.selftest.workloads.user.modules import share_refused_modules
@@ -227,6 +229,7 @@ class SeedResult(msgspec.Struct):
     fault_kinds: list[str] = []
     guarantees: list[Assessment] = []
     timeline: list[TimedFault] = []
+    zones: dict[str, ZoneFigures] = {}
     failure_kind: FailureKind | None = None
     failure_line: str = ""
     """The line of a workload file at which the first failure occurred, if it has one."""
@@ -321,6 +324,7 @@ class Run:
         has_scenarios = options.part == "scenarios" or self.workload.is_staged
         self.nemesis = Nemesis(self.cluster, recorders, counts_occasions=options.assesses_guarantees or has_scenarios)
         self._service = ServiceOracle(self.cluster, self.nemesis.target.failover_unit_s)
+        self._zone_writers = SimulatedZoneWriters(self.cluster, self.nemesis.target.failover_unit_s, recorders[0])
         self._final_reads_started = False
         self._check_interval_s = FILE_CHECK_INTERVAL_S if is_workload_file(options.workload) else CHECK_INTERVAL_S
         self._exceptions: dict[tuple[str, str], Failure] = {}  # by their type and line
@@ -438,7 +442,9 @@ class Run:
         if isinstance(self.workload, SimulatedSequences):
             result.script = next(iter(self.workload.findings().scripts), None)
         elif self.options.assesses_guarantees and result.verdict != Verdict.CRASH:
-            result.timeline = find_timed_faults(self.workload.parts[0].history(), self.options.timeline)
+            history = self.workload.parts[0].history()
+            result.timeline = find_timed_faults(history, self.options.timeline)
+            result.zones = self._zone_writers.measure(history)
         result.guarantees = self._assess_guarantees(simulation, failures, result)
         violated = [row for row in result.guarantees if row.result is GuaranteeResult.VIOLATED]
         if violated and result.verdict in (Verdict.OK, Verdict.UNKNOWN):  # Only the rows know all steps of the faults.
@@ -559,6 +565,7 @@ class Run:
             finally:  # Both tasks use the cluster, so they must end before it is closed.
                 await self.nemesis.shared.stop()
                 await self._service.close()
+                await self._zone_writers.close()
                 monitor.cancel()
                 clients.cancel()
                 await asyncio.gather(clients, monitor, return_exceptions=True)
@@ -590,6 +597,8 @@ class Run:
                 self.loop.schedule_at(self.loop.now + fault.at_s, self.workload.parts[0].inject, fault, self.nemesis)
         if entries := self.options.timeline:
             shared, options = self.nemesis.shared, self.options
+            if not options.part:
+                self._zone_writers.start()
             probes = self.workload.parts[0].timeline_probes(shared)
             self.nemesis.start_shared(Timeline(shared, entries, options.duration_s, options.seed, probes).run())
 
@@ -648,6 +657,7 @@ class Run:
         `clients` is the task that runs the workload, and `monitor` is the task that runs the periodic checks.
         """
         await self._service.close()
+        await self._zone_writers.close()
         await self.nemesis.heal()
         self.workload.parts[0].on_faults_ended()
         if not is_workload_file(self.options.workload):  # A user's steps get only the faults that were asked for.
@@ -757,4 +767,6 @@ def run_seed(options: Options) -> SeedResult:
             deciding = later
         if later.verdict not in (Verdict.OK, Verdict.UNKNOWN):
             break
-    return msgspec.structs.replace(deciding, guarantees=withdraw_overlapping(rows), timeline=result.timeline)
+    return msgspec.structs.replace(
+        deciding, guarantees=withdraw_overlapping(rows), timeline=result.timeline, zones=result.zones
+    )

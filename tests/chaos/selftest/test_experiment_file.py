@@ -114,6 +114,8 @@ def test_the_ttl_of_locks_reaches_the_options_and_selects_their_workload(run, mo
         ("chaos run --workload kv", "timeline: [{fault: kill-holder}]", "needs the workload lock"),
         ("chaos run", "timeline: [{fault: kill-holder, target: n1}]", "'n1' is not a target of kill-holder"),
         ("chaos run", "timeline: [{fault: pause-holder, lock_delay: 11s}]", "must be from 0 to 10 s"),
+        ("chaos run", "timeline: [{fault: kill-holder, target: zone:a}]", "'a' is not a zone of the cluster"),
+        ("sim run", "timeline: [{fault: partition, target: n1, with_clients: true}]", "needs zones as its target"),
         ("chaos run", "faults: [kill-holder]", "is an entry of `timeline`"),
         ("sim run", "timeline: [{fault: kill-holder}]", "has no holder processes"),
         ("sim run", "lock_ttl: 2s", "has no holder processes"),

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from random import Random
 from types import MappingProxyType
+from typing import cast
 
 from tenfold.chaos.base.convergence import RecoveryError
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
@@ -29,6 +30,7 @@ from tenfold.chaos.selftest.workloads.generic.register import (
     Store,
     keys_in_shard,
 )
+from tenfold.client.kv import Kv
 from tenfold.client.kv.results import Delete
 from tenfold.cluster.errors import TenfoldError
 
@@ -51,13 +53,15 @@ class KvWorkload(RegisterWorkload):
 
     def __init__(self, context: WorkloadContext) -> None:
         stores = [slot.client.kv for slot in context.slots]
-        super().__init__(
-            context.recorder, stores, context.shards, context.seed, RegisterOptions(rate_per_s=context.rate_per_s)
-        )
+        options = RegisterOptions(rate_per_s=context.rate_per_s)
+        starts = [slot.start for slot in context.slots]
+        super().__init__(context.recorder, stores, context.shards, context.seed, options, starts)
+        self.shares_lanes = any(slot.zone for slot in context.slots)
         self._kv = stores[-1]
         self._random = Random(f"{context.seed}/patience")
-        # Clean restarts must leave no outcome unknown, which an impatient caller would hide.
-        may_lose_replies = context.processes is None or bool(set(context.processes.faults) - {"rolling"})
+        # Clean restarts must leave no outcome unknown, which an impatient caller would hide. Under the light load of
+        # the fault `zone`, the pause after such a call would look like an outage.
+        may_lose_replies = context.processes is None or bool(set(context.processes.faults) - {"rolling", "zone"})
         self._impatient_share = IMPATIENT_SHARE if may_lose_replies else 0.0
         # Beside many other workloads, even one shard's side checks would send more than all registers together.
         has_full_rate = context.processes is None or context.processes.intensity == 1
@@ -77,10 +81,12 @@ class KvWorkload(RegisterWorkload):
     async def execute(self, store: Store, f: str, key: str, request: EventFields) -> EventFields:
         is_impatient = f != "get" and self._random.random() < self._impatient_share
         async with abandon_after(self._random.choice(PATIENCES_S) if is_impatient else None):
-            return await (self._delete(key) if f == "delete" else super().execute(store, f, key, request))
+            return await (
+                self._delete(cast(Kv, store), key) if f == "delete" else super().execute(store, f, key, request)
+            )
 
-    async def _delete(self, key: str) -> EventFields:
-        (result,) = await self._kv.batch([Delete(key)], deadline_s=self._options.deadline_s)  # It returns the version.
+    async def _delete(self, kv: Kv, key: str) -> EventFields:
+        (result,) = await kv.batch([Delete(key)], deadline_s=self._options.deadline_s)  # It returns the version.
         if result.error is not None:
             raise result.error
         return {"version": result.version}

@@ -12,6 +12,7 @@ from tenfold.chaos.nemesis.entry import Entry
 from tenfold.chaos.selftest.checkers.timeline import describe_ineffective
 from tenfold.chaos.selftest.experiment_file import ExperimentFile
 from tenfold.chaos.selftest.report.timeline_table import timeline_lines
+from tenfold.chaos.selftest.report.zones import zone_lines
 from tenfold.chaos.selftest.sim.case import Case, JsonObject
 from tenfold.chaos.selftest.sim.commands.report import RunReport
 from tenfold.chaos.selftest.sim.faults.schedule import ALL_KINDS, GROUPS
@@ -71,14 +72,15 @@ class ExperimentReport(RunReport):
         return [] if self.has_stopped else [*super().doubts(), *self._ineffective.values()]
 
     def document(self) -> JsonObject:
-        tables = {"timeline": self._shown_seed().timeline}
+        shown = self._shown_seed()
+        tables = {"timeline": shown.timeline, **({"zones": shown.zones} if shown.zones else {})}
         return {**super().document(), **msgspec.to_builtins(tables)}
 
     def _remarks(self, *, verbose: bool) -> list[list[str]]:
         shown = self._shown_seed()
         limit = len(shown.timeline) if verbose else TIMELINE_FAULTS_MAX
         timeline = timeline_lines(shown.timeline, f"timeline of seed {shown.seed}", limit)
-        return [*super()._remarks(verbose=verbose), list(filter(None, timeline))]
+        return [*super()._remarks(verbose=verbose), zone_lines(shown.zones), list(filter(None, timeline))]
 
     def _shown_seed(self) -> SeedResult:
         """Return the first seed that failed, or else the first."""

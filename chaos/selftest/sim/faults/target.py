@@ -21,6 +21,7 @@ from tenfold.chaos.selftest.sim.faults.damage_budget import can_damage, damage_f
 from tenfold.chaos.selftest.sim.host import Host
 from tenfold.client.node_roles import LEADER, is_role
 from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.faults.client_cuts import find_cut_links
 from tenfold.cluster.faults.handles import Handle
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.faults.rule import Rule
@@ -56,6 +57,10 @@ class SimulatedTarget:
         return list(self._cluster.hosts)
 
     @property
+    def zones(self) -> dict[str, str]:
+        return {node: self._cluster.zones[node] for node in self.nodes}
+
+    @property
     def killed(self) -> list[str]:
         return [name for name, host in self._cluster.hosts.items() if host.process is None]
 
@@ -68,7 +73,7 @@ class SimulatedTarget:
         return [self._cluster.hosts[node] for node in nodes if node in self._cluster.hosts]
 
     def expand(self, names: Iterable[str]) -> list[str]:
-        return expand_zones(names, {node: self._cluster.zones[node] for node in self.nodes})
+        return expand_zones(names, self.zones)
 
     async def leaders(self) -> dict[int, str]:
         return {shard: leader for shard in range(self._cluster.shards + 1) if (leader := self._cluster.leader(shard))}
@@ -127,7 +132,7 @@ class SimulatedTarget:
         hosts = self._hosts(rule.nodes)
         match rule.kind:
             case Kind.PARTITION:
-                changes = [network.partitioned(*link) for link in links]
+                changes = [network.partitioned(*link) for link in (*links, *self._links_of_clients(rule))]
             case Kind.LATENCY:
                 changes = [_listed(rule, network.link(*link).delay_rules) for link in links]
             case Kind.SLOW_DISK:
@@ -140,6 +145,13 @@ class SimulatedTarget:
             case _:
                 raise invalid("fault", f"the simulator cannot inject {rule.kind}")
         return _apply_until_removed(changes)
+
+    def _links_of_clients(self, rule: Rule) -> Iterator[tuple[str, str]]:
+        """Yield the sources and destinations that a partition blocks between clients and nodes."""
+        for client, zone in self._cluster.client_zones.items():
+            cut = find_cut_links([rule], zone, self.zones)
+            yield from ((client, node) for node in cut.to_nodes)
+            yield from ((node, client) for node in cut.from_nodes)
 
     def cut_clients(self, nodes: Sequence[str]) -> Handle:
         clients = [process.host for process in (*self._cluster.client_processes, self._cluster.canary_process)]

@@ -248,7 +248,7 @@ class SimulatedClients(BaseWorkload):
             note = error.message.removeprefix("workload: ")
             self.recorder.record(PROGRAM, "fail", "error", note=note, client=number)
             if not self.files:  # The rest of the run relies on the first process to wait for the cluster.
-                await self._connect(sandbox, random.Random(seed), self._cluster.topology.client_zone(number))
+                await self._connect(sandbox, random.Random(seed), number)
             self._fail()
             return
         self.files.append(file)
@@ -256,7 +256,7 @@ class SimulatedClients(BaseWorkload):
         sandbox.process.context.run(_FILE.set, file)  # for the callbacks of the network
         file.modules.activate()
         self.model = self.model or file.model
-        client = await self._connect(sandbox, random.Random(seed), self._cluster.topology.client_zone(number))
+        client = await self._connect(sandbox, random.Random(seed), number)
         program = self.programs[number] = Program(file, client, self, number, self.faults.offer, self._fail)
         if self._pace is not None:
             program.calls.listeners.append(self._coverage.add_call)
@@ -268,7 +268,8 @@ class SimulatedClients(BaseWorkload):
         if not sandbox.process.dead:
             self._exit(number)
 
-    async def _connect(self, sandbox: Sandbox, rng: random.Random, zone: str) -> Client:
+    async def _connect(self, sandbox: Sandbox, rng: random.Random, number: int) -> Client:
+        zone = self._cluster.place_client(sandbox.process.host, number)
         while True:
             client = self._services.create_client(sandbox.process.clock, rng, zone)
             with suppress(Unreachable, DeadlinePassed):

@@ -22,6 +22,7 @@ import sys
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator
 from contextlib import asynccontextmanager, contextmanager
+from contextvars import ContextVar, copy_context
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
@@ -38,6 +39,9 @@ BACKGROUND_OPERATIONS = ("renew", "resend")
 """A lock client sends these by itself, so neither the progress nor the summary counts them as operations."""
 IDLE_POLL_S = 0.05
 
+CLIENT_ZONE = ContextVar[str | None]("client zone", default=None)
+"""The zone of the client that the current task uses. The history gets it with each invocation."""
+
 TaskStarter = Callable[[Coroutine[Any, Any, Any], str], asyncio.Task[Any]]
 """Runs a coroutine as a task with the given name."""
 Work = Coroutine[Any, Any, None] | asyncio.Task[None]
@@ -46,6 +50,13 @@ Work = Coroutine[Any, Any, None] | asyncio.Task[None]
 def start_task(work: Coroutine[Any, Any, Any], name: str) -> asyncio.Task[Any]:
     """Start a task in the current process. This is the `TaskStarter` outside the simulator."""
     return asyncio.create_task(work, name=name)
+
+
+def start_task_in_zone(zone: str, work: Coroutine[Any, Any, Any], name: str) -> asyncio.Task[Any]:
+    """Like `start_task`, for a task that uses a client in this zone, or with "" in none."""
+    context = copy_context()
+    context.run(CLIENT_ZONE.set, zone or None)
+    return asyncio.create_task(work, name=name, context=context)
 
 
 async def run_together(jobs: Iterable[Work]) -> None:
@@ -217,7 +228,7 @@ class LogicalProcess:
         The keyword arguments of both are fields of `history.Event`.
         """
         workload = self._workload
-        workload.recorder.record(self._process_id, "invoke", f, key=key, **request)
+        workload.recorder.record(self._process_id, "invoke", f, key=key, zone=CLIENT_ZONE.get(), **request)
         fields_of_both_events = {name: request[name] for name in ("shard", "final") if name in request}
 
         def complete(type: EventType, **response: Json) -> None:

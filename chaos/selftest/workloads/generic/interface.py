@@ -31,6 +31,7 @@ class ClientSlot(NamedTuple):
 
     client: Client
     start: TaskStarter
+    zone: str = ""
 
 
 class ProcessContext(NamedTuple):
@@ -60,6 +61,8 @@ class ProcessContext(NamedTuple):
     lock_ttl_ms: int | None = None
     """The TTL of the leases of lock holders, if the user has chosen one."""
     timeline: Sequence[Entry] = ()
+    zones: Sequence[str] = ()
+    """The zones over which the clients are spread in turn."""
 
     @property
     def token(self) -> str:

@@ -145,6 +145,8 @@ class RegisterWorkload(BaseWorkload):
 
     reads_back_unhealed = True
     operation_weights = OPERATION_WEIGHTS
+    shares_lanes = False
+    """Whether every lane must have clients of each store, because the stores are in different zones."""
 
     def __init__(
         self,
@@ -172,8 +174,9 @@ class RegisterWorkload(BaseWorkload):
         mean_pause_s = len(clients) / self._options.rate_per_s
         tasks = []
         for index, (lane, number) in enumerate(clients):
-            store = self._stores[index % len(self._stores)]
-            start = self._starts[index % len(self._starts)]
+            position = lane.shard + number if self.shares_lanes else index
+            store = self._stores[position % len(self._stores)]
+            start = self._starts[position % len(self._starts)]
             tasks.append(start(self._run_register_client(lane, number, store, mean_pause_s), "register"))
         await self.run_clients(tasks)
 

@@ -60,6 +60,7 @@ class Worker:
         self.process = process
         self.active_faults = 0  # A kill or a clean exit counts as a fault that stays active for good.
         self.was_killed = False
+        self.zone: str | None = None  # set if it is to be lost with its zone, which the history then names
         self.counted_bytes = 0  # how much of its history is included in the workload's outcome counts
         self.open_operations = 0  # how many operations in that part have no completion
 
@@ -293,7 +294,9 @@ class WorkerPool(BaseWorkload):
         """
         if worker.process.returncode is not None:
             raise _unexpected_exit(worker)
-        self.recorder.record_fault("invoke", f"{fault}-{worker.kind}", node=worker.name, note=note, entry=entry)
+        self.recorder.record_fault(
+            "invoke", f"{fault}-{worker.kind}", node=worker.name, note=note, entry=entry, zone=worker.zone
+        )
         worker.active_faults += 1
         if f"{fault}-{worker.kind}" in self.counted_faults:
             self.injected[f"{fault}-{worker.kind}"] += 1

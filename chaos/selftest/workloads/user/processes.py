@@ -115,7 +115,7 @@ class ClientProcesses(WorkerPool):
             rate_per_s=self._context.rate_per_s / FILE_CLIENTS,
             addresses=list(context.addresses.values()),
             token=context.token,
-            zone=context.topology.client_zone(client),
+            zone=context.topology.client_zone(client, context.zones),
             variables=dict(context.variables),
         )
         self._ready[worker] = asyncio.Event()

@@ -68,7 +68,8 @@ class World:
 
     def client(self, zone=None):
         process = self.cluster.client_processes[0]
-        return self.cluster.client(process.host, list(self.cluster.network.names), process.clock, zone=zone)
+        name = process.host + (zone or "")  # It seeds the ids of leases, which two clients must not share.
+        return self.cluster.client(name, list(self.cluster.network.names), process.clock, zone=zone)
 
     async def median_ms(self, operation):
         times_ms = []

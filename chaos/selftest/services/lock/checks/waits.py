@@ -1,4 +1,4 @@
-"""Measures how long the next client waited for each lock of a holder that a timeline hit, and splits that wait.
+"""Measures how long the next client waited for each lock of a holder that was hit on purpose, and splits that wait.
 
 The wait lasts from the fault until the next holder's acquire returned. Its parts add up to that time:
 
@@ -28,7 +28,8 @@ from tenfold.chaos.selftest.history import Event, History, Operation
 from tenfold.chaos.selftest.services.lock.checks.evidence import Evidence
 from tenfold.chaos.selftest.services.lock.checks.expiry import find_end_ns, last_renewal_ns
 from tenfold.chaos.selftest.services.lock.checks.killed_holders import holder_process_of
-from tenfold.chaos.selftest.services.lock.holds import Hold
+from tenfold.chaos.selftest.services.lock.holds import HOLDER_FAULTS, Hold
+from tenfold.cluster.renamed import standard_fault_name
 
 
 def measure_waits(evidence: Evidence, history: History) -> tuple[list[LockWait], list[str]]:
@@ -36,7 +37,7 @@ def measure_waits(evidence: Evidence, history: History) -> tuple[list[LockWait],
     faults = [
         event
         for event in history.faults
-        if event.f in TIMED_HOLDER_FAULTS and event.type == "invoke" and event.entry is not None
+        if event.f in HOLDER_FAULTS and event.type == "invoke" and (event.entry is not None or event.zone)
     ]
     if not faults:
         return [], []
@@ -46,7 +47,7 @@ def measure_waits(evidence: Evidence, history: History) -> tuple[list[LockWait],
     ineffective = {
         fault.entry: f"{fault.f} at {meter.on_timeline_s(fault.time):.1f} s had no effect: {fault.node} had no lock"
         for fault in reversed(faults)
-        if fault.entry not in effective
+        if fault.entry is not None and fault.entry not in effective
     }
     return waits, list(ineffective.values())
 
@@ -70,20 +71,22 @@ class _WaitMeter:
                 yield self._measure_hold(fault, hold, end_ns)
 
     def _measure_hold(self, fault: Event, hold: Hold, end_ns: int) -> LockWait:
-        assert fault.entry is not None
         wait = LockWait(
             entry=fault.entry,
-            fault=fault.f,
+            fault=standard_fault_name(fault.f),
             at_s=self.on_timeline_s(fault.time),
             holder=fault.node or "",
             lock=hold.name,
             shard=hold.shard,
             lease_ms=hold.request.ttl_ms,
             outcome=WaitOutcome.NOT_SEEN,
+            zone=fault.zone or "",
         )
+        successor = next((later for later in self._evidence.holds[hold.name] if later.token > hold.token), None)
+        if successor is not None:  # The observer of the feed may have been cut off, and have seen the end much later.
+            end_ns = min(end_ns, successor.granted_by_ns)
         if self._was_kept(hold, fault, end_ns):
             return msgspec.structs.replace(wait, outcome=WaitOutcome.KEPT)
-        successor = next((later for later in self._evidence.holds[hold.name] if later.token > hold.token), None)
         if successor is None or successor.call.type != "ok":
             return wait
         granted_ns = max(fault.time, successor.call.done_ns)
@@ -126,7 +129,9 @@ class _WaitMeter:
         renewals = self._evidence.acknowledged_renewals(hold.request.lease, hold.shard)
         resumed_ns = next(period.end_ns for period in self._periods if _is_period_of(period, fault))
         has_renewed = any(resumed_ns <= renewal.invoked_ns < end_ns for renewal in renewals)
-        return has_renewed or hold.given_up_ns < end_ns
+        # A holder that is cut off gives its lease up when it runs out, but that request does not arrive.
+        could_release = fault.f in TIMED_HOLDER_FAULTS or resumed_ns <= hold.given_up_ns
+        return has_renewed or (could_release and hold.given_up_ns < end_ns)
 
     def _split(self, hold: Hold, wait: Interval, end_ns: int, elections: Sequence[Interval]) -> WaitParts:
         def served_ms(start_ns: int, until_ns: int) -> float:

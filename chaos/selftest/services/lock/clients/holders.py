@@ -13,18 +13,26 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
 
 import structlog
 
+from tenfold.chaos.nemesis.entry import KILL_HOLDER, Entry
 from tenfold.chaos.nemesis.faults.clients import ClientFault, Holder
-from tenfold.chaos.nemesis.faults.holders import TIMED_HOLDER_FAULTS
+from tenfold.chaos.nemesis.faults.holders import TIMED_HOLDER_FAULTS, zone_of_holder
 from tenfold.chaos.nemesis.schedules.clients import ClientSchedule
 from tenfold.chaos.selftest.checkers.leaders import POLL_S, LeaderWatch, record_loop_lag
 from tenfold.chaos.selftest.services.lock.clients.observer import Observer
 from tenfold.chaos.selftest.services.lock.clients.pacing import keep_fitting_to_host
-from tenfold.chaos.selftest.services.lock.clients.timeline import Assignment, TimedHolder, assign_locks, keep_locks
+from tenfold.chaos.selftest.services.lock.clients.timeline import (
+    Assignment,
+    TimedHolder,
+    assign_locks,
+    choose_waiter,
+    keep_locks,
+)
 from tenfold.chaos.selftest.services.lock.clients.turns import LockClients, Options
 from tenfold.chaos.selftest.services.lock.holds import HOLDER_FAULTS
 from tenfold.chaos.selftest.workloads.generic import clients
@@ -33,6 +41,7 @@ from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, Workl
 from tenfold.chaos.selftest.workloads.generic.worker_network import WorkerNetwork, dial_with
 from tenfold.chaos.selftest.workloads.generic.workers import HEAL, Worker, WorkerPool
 from tenfold.cluster.local.node_client import NodeClient
+from tenfold.cluster.ring.zones import ZONE_PREFIX
 
 HOLDER_COUNT = 4
 LIGHT_INTENSITY_MAX = 0.2
@@ -52,6 +61,7 @@ class HolderConfig(clients.WorkerConfig, kw_only=True):
     addresses: list[str]
     token: str = ""
     """The secret with which the holder authenticates to the nodes, or "" for none. It is not a fencing token."""
+    zone: str = ""
     shards: int
     options: Options
     assignment: Assignment | None = None
@@ -77,14 +87,26 @@ class HolderProcesses(Observer, WorkerPool):
         options = Options(fencing=context.processes.fencing, turns_per_s=turns_per_s, ttl_ms=ttl_range_ms)
         super().__init__(context, options)
         self._timed_holders: dict[int, TimedHolder] = {}  # by the position of the entry
-        for position, entry in enumerate(context.processes.timeline):
+        timeline = context.processes.timeline
+        cut_targets = dict.fromkeys(target for entry in timeline if entry.with_clients for target in entry.targets)
+        self._cut_zones = [target.removeprefix(ZONE_PREFIX) for target in cut_targets]
+        for position, entry in enumerate(timeline):
             if entry.kind in TIMED_HOLDER_FAULTS:
-                assignment = assign_locks(entry, position, context, ttl_ms)
-                self.include_locks(assignment.resources, assignment.ttl_ms + assignment.delay_ms)
-                self._timed_holders[position] = TimedHolder(entry, position, assignment, self, self, self._start_holder)
+                self._timed_holders[position] = self._create_timed_holder(entry, position, position)
+        self._zone_holders = {  # Their processes start only if a fault needs them.
+            zone: self._create_timed_holder(Entry(KILL_HOLDER, ZONE_PREFIX + zone), None, number)
+            for number, zone in enumerate(context.processes.zones, len(timeline))
+        }
         nodes = NodeClient(dial_with(context.processes.token))
         poll_s = LIGHT_LEADER_POLL_S if is_light else POLL_S
         self._leader_watch = LeaderWatch(context.recorder, self._process_context.addresses, nodes, poll_s)
+
+    def _create_timed_holder(self, entry: Entry, position: int | None, number: int) -> TimedHolder:
+        """`number` gives the holder locks of its own."""
+        assignment = assign_locks(entry, number, self._context, self._process_context.lock_ttl_ms)
+        slot_zones = [slot.zone for slot in self._context.slots]
+        waiter = choose_waiter(slot_zones, zone_of_holder(entry), self._cut_zones)
+        return TimedHolder(entry, position, assignment, self, waiter, self, self._start_holder)
 
     async def open(self) -> None:
         """Start recording, start the holders, and wait until each has reached a node."""
@@ -94,18 +116,38 @@ class HolderProcesses(Observer, WorkerPool):
             self.workers.append(await self.start_replacement())
         for holder in self.workers:
             await holder.wait_until_ready()
-        await run_together(holder.start() for holder in self._timed_holders.values())
+        timed = [*self._timed_holders.values(), *(self._zone_holders[zone] for zone in self._cut_zones)]
+        await run_together(holder.start() for holder in timed)
 
     async def run(self) -> None:
         requested = self._process_context.faults
         kills = KILLS if Holder.name in requested else KILLS.limited_to(requested)
         schedules = kills.at_intensity(self._process_context.intensity), INTERRUPTIONS.limited_to(requested)
-        timed = [holder.run() for holder in self._timed_holders.values()]
+        timed = [holder.run() for holder in (*self._timed_holders.values(), *self._zone_holders.values())]
         await self.run_clients([self.run_under_faults(*schedules), self.run_probes(), *timed])
 
     async def hit_holder(self, position: int, for_s: float) -> None:
         """Implement `TimedHolders`."""
         await self._timed_holders[position].hit(for_s)
+
+    async def place_holder(self, zone: str) -> None:
+        """Implement `ZoneHolders`, as the next three methods do."""
+        await self._zone_holders[zone].start()
+
+    async def kill_holder(self, zone: str) -> None:
+        await self._zone_holders[zone].hit(0.0)
+
+    def note_cut_off(self, zones: Collection[str]) -> Callable[[], None]:
+        endings = [self._zone_holders[zone].note_cut_off() for zone in zones]
+
+        def note_reconnection() -> None:
+            for note_end in endings:
+                note_end()
+
+        return note_reconnection
+
+    async def wait_for_successors(self, zone: str) -> None:
+        await self._zone_holders[zone].wait_for_successors()
 
     async def close(self) -> None:
         """Stop recording, and stop the holders in case `run` was never reached."""
@@ -117,12 +159,18 @@ class HolderProcesses(Observer, WorkerPool):
         return await self._start_holder(None)
 
     async def _start_holder(self, assignment: Assignment | None) -> Worker:
+        """Start a holder. Those that run turns are spread over the zones."""
+        zone = self._process_context.topology.client_zone(self._workers_started, self._process_context.zones)
+        if assignment is not None:
+            zone = assignment.zone
+            self.include_locks(assignment.resources, assignment.ttl_ms + assignment.delay_ms)
         return await self.start_worker(
             "holder",
             __name__,
             HolderConfig,
             addresses=list(self._process_context.addresses.values()),
             token=self._process_context.token,
+            zone=zone,
             shards=self._context.shards,
             options=self.options,
             assignment=assignment,
@@ -137,6 +185,7 @@ async def run_holder(config: HolderConfig, workload: BaseWorkload) -> None:
     ended = asyncio.Event()
     loop = asyncio.get_running_loop()
 
+    clients.CLIENT_ZONE.set(config.zone or None)
     network = WorkerNetwork(config.name, config.addresses, config.token)
 
     def read_stdin() -> None:
@@ -150,7 +199,7 @@ async def run_holder(config: HolderConfig, workload: BaseWorkload) -> None:
             ended.set()
 
     loop.add_reader(sys.stdin, read_stdin)
-    client = await network.connect(ended)
+    client = await network.connect(ended, config.zone)
     if client is None:
         return
     report_ready = partial(print, "serves", flush=True)  # any line shows the parent that this process is ready

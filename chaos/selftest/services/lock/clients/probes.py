@@ -12,6 +12,7 @@ import random
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 
+from tenfold.chaos.selftest.checkers.result import SERVICE_ERRORS
 from tenfold.chaos.selftest.history import LockFacts
 from tenfold.chaos.selftest.services.lock.clients.names import Resource
 from tenfold.chaos.selftest.services.lock.clients.recording import RecordingLockCalls
@@ -49,9 +50,9 @@ class Actor(Turn):
         self._session = self._lock.session(ttl_ms) if in_session else None
 
     @classmethod
-    def of(cls, clients: LockClients, ttl_ms: int) -> Actor:
-        """Return an actor that uses the first client."""
-        return cls(clients, *clients.first_client, ttl_ms, in_session=False)
+    def of(cls, clients: LockClients, ttl_ms: int, position: int = 0) -> Actor:
+        """Return an actor that uses the client at this position."""
+        return cls(clients, *clients.client_at(position), ttl_ms, in_session=False)
 
     @property
     def held(self) -> Held:
@@ -95,12 +96,15 @@ class Actor(Turn):
         )
         return True
 
-    async def write_both(self) -> None:
-        """Write with the token of the first lock, in that lock's shard and in another one."""
+    async def write_both(self) -> bool:
+        """Write with the token of the first lock, in that lock's shard and in another one. Return if both answered."""
         self._record_reliance()
         acquired = self._acquired[0]
         resource = acquired.resources[0]
-        await asyncio.gather(*(self._write_to(acquired, resource, register) for register in resource.registers))
+        writes = await asyncio.gather(
+            *(self._write_to(acquired, resource, register) for register in resource.registers)
+        )
+        return all(write.type != "info" and write.fields.get("error") not in SERVICE_ERRORS for write in writes)
 
     async def wake_up_late(self) -> None:
         """Write, renew and release, like a holder that does not know that its lease has expired."""

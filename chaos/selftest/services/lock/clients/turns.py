@@ -40,7 +40,12 @@ from tenfold.chaos.selftest.services.lock.clients.recording import (
     history_lease_id,
 )
 from tenfold.chaos.selftest.services.lock.holds import CONFIRM, HOLDER, LONG_TTL_MS, REMOTE, TOO_SLOW
-from tenfold.chaos.selftest.workloads.generic.clients import PROCESSES_PER_WORKER, BaseWorkload, LogicalProcess
+from tenfold.chaos.selftest.workloads.generic.clients import (
+    PROCESSES_PER_WORKER,
+    BaseWorkload,
+    Completion,
+    LogicalProcess,
+)
 from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, WorkloadContext
 from tenfold.chaos.selftest.workloads.generic.register import Register
 from tenfold.client.kv.results import Put
@@ -131,9 +136,8 @@ class LockClients(BaseWorkload):
         self._context = context
         self._calls_by_slot: list[RecordingLockCalls] = []
 
-    @property
-    def first_client(self) -> tuple[ClientSlot, RecordingLockCalls]:
-        return self._context.slots[0], self._calls_by_slot[0]
+    def client_at(self, position: int) -> tuple[ClientSlot, RecordingLockCalls]:
+        return self._context.slots[position], self._calls_by_slot[position]
 
     def record_invocation(self, f: str, key: str, shard: int, request: LockFacts) -> RecordCompletion:
         """Record the start of operation `f`, and return the function that records its completion."""
@@ -416,7 +420,7 @@ class Turn:
 
     async def _write_to(
         self, acquired: Acquisition, resource: Resource, register: Register, *, confirm: bool = False
-    ) -> None:
+    ) -> Completion:
         """Write a unique value to one of the lock's registers. With `confirm`, the write also releases the lock.
 
         The history gets the write's fence: CONFIRM, HOLDER for any other write in the lock's own shard, or REMOTE. A
@@ -440,7 +444,7 @@ class Turn:
             fence = (name, token) if self._options.fencing else None
             return {"version": await self._kv.put(key, value, if_fence=fence, deadline_s=deadline_s)}
 
-        await LogicalProcess(self._clients).call("put", key, put(), value=value, shard=shard, lock=request)
+        return await LogicalProcess(self._clients).call("put", key, put(), value=value, shard=shard, lock=request)
 
     async def _release_all(self) -> None:
         """Release the locks in reverse order, and stop at the first error."""

@@ -79,6 +79,19 @@ def test_what_became_of_the_lock_of_a_paused_holder(story, outcome, note):
     assert [wait.outcome for wait in check.result.lock_waits] == [outcome] and note in format_summary(check)
 
 
+def test_the_lock_of_a_zone_has_passed_on_although_its_observer_was_cut_off_too():
+    cut = "500 fault invoke cut-holder holder-5 zone=a"
+    story = (
+        cut,
+        "1290 invoke release lease=A attempt=1",
+        "1350 granted next 9000 1850",
+        "3000 fault ok cut-holder holder-5",
+        "3100 held B 9000",
+    )
+    (wait,) = check_of(*story)[1].result.lock_waits
+    assert (wait.zone, wait.entry, wait.outcome, wait.wait_ms) == ("a", None, "passed-on", 850)
+
+
 def test_a_holder_without_a_lock_leaves_the_run_undecided():
     _, check = check_of("release A 6; free 6", "600 fault invoke kill-holder holder-5 entry=0")
     assert "kill-holder at 0.6 s had no effect: holder-5 had no lock" in check.undecided
