@@ -275,3 +275,24 @@ def test_edge_requests_survive_route_changes_and_kills(tmp_path):
         "socket",
     }
     assert "kill-service" in {event.f for event in history.faults}
+
+
+@pytest.mark.extended
+def test_a_timeline_loses_zones_together_with_their_clients_and_holders(tmp_path):
+    (tmp_path / "zones.yaml").write_text("""
+        cluster: {nodes: 3, shards: 1, zones: [a, b, c], zone_rtt: {a:b: 2ms, a:c: 30ms, b:c: 70ms}, leaders: a}
+        workload: lock
+        duration: 18s
+        timeline:
+          - {at: 2s, for: 8s, fault: partition, target: "zone:a", with_clients: true}
+          - {at: 13s, fault: kill-holder, target: "zone:b"}
+          - {at: 13s, for: 4s, fault: kill, target: "zone:b"}
+    """)
+    result = json.loads(tenfold("chaos", "run", tmp_path / "zones.yaml", "--json", "--out", tmp_path / "run").stdout)
+    zones = result["zones"]
+    assert result["verdict"] == "ok" and [zone["minimum_ms"] for zone in zones.values()] == [2, 4, 32]
+    own, other = ({loss["lost_zone"]: loss for loss in zones[name]["losses"]}["a"] for name in "ac")
+    assert own["acknowledged"] == 0 < own["failed"] + own["unknown"] and other["acknowledged"] > 0
+    (cut_off,), (dead,) = zones["a"]["lock_holders"], zones["b"]["lock_holders"]
+    assert (cut_off["passed_on"], cut_off["late_writes_refused"], dead["passed_on"]) == (1, 1, 1)
+    assert "clients-cut-off" in {outage["cause"] for outage in result["outages"]}
