@@ -20,6 +20,8 @@ from tenfold.cluster.types import SHARD_DATABASE
 from tenfold.node.backup import own_files
 from tenfold.node.backup.file_format import ShardHeading
 from tenfold.node.engines.database.counters import advance_counters
+from tenfold.node.engines.stream.machine import partition_names
+from tenfold.node.engines.stream.partition_gaps import record_gaps
 from tenfold.node.engines.stream.transactions import advance_producers
 from tenfold.node.engines.two_phase_commit.participant import Participant
 from tenfold.node.replication.state_machine.interface import Stamp
@@ -92,7 +94,7 @@ class ShardSeeds:
         return self._changes_by_shard[heading.shard]
 
     def _compute_changes(self, heading: ShardHeading, engine: RocksState) -> Writes:
-        """Return the writes that advance the counters of the shard's database and of Kafka producer ids.
+        """Return the writes that advance the counters of the shard's database and of its streams.
 
         In the shard that stores the Postgres election, they also restart that election. `engine` is only read.
         """
@@ -106,6 +108,7 @@ class ShardSeeds:
         advance_producers(state.view("stream"), point.index // INDEXES_PER_PRODUCER)
         data_shard_count = len(self.shard_map.shards) - 1  # Without the metadata shard.
         stamp = Stamp(point.index, point.term, heading.time_ms, int(self._now_s * 1000))
+        record_gaps(state.view("stream"), partition_names(state.view("stream")), stamp)
         own_files.restart_election(state, heading.shard, data_shard_count, stamp, self._postgres_voters)
         return dict(batch)
 

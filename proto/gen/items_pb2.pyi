@@ -349,6 +349,7 @@ class ItemQuery(_message.Message):
     KIND_FIELD_NUMBER: _builtins.int
     AFTER_FIELD_NUMBER: _builtins.int
     MEASURED_FIELD_NUMBER: _builtins.int
+    DROPPED_FIELD_NUMBER: _builtins.int
     table: _builtins.str
     low: _builtins.bytes
     high: _builtins.bytes
@@ -366,6 +367,10 @@ class ItemQuery(_message.Message):
     after: _builtins.int
     measured: _builtins.bool
     """return `item_bytes`"""
+    dropped: _builtins.bool
+    """For the descriptions of tables: return those of the dropped tables whose streams are still kept, with the table's id
+    as the sort key, starting after `low`. Releases up to 0.11.0 ignore this.
+    """
     def __init__(
         self,
         *,
@@ -381,10 +386,11 @@ class ItemQuery(_message.Message):
         kind: Global___ItemQuery.Kind.ValueType = ...,
         after: _builtins.int = ...,
         measured: _builtins.bool = ...,
+        dropped: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_high", b"_high", "high", b"high"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_high", b"_high", "after", b"after", "all", b"all", "bytes", b"bytes", "filter", b"filter", "given", b"given", "high", b"high", "kind", b"kind", "limit", b"limit", "low", b"low", "measured", b"measured", "reverse", b"reverse", "table", b"table"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_high", b"_high", "after", b"after", "all", b"all", "bytes", b"bytes", "dropped", b"dropped", "filter", b"filter", "given", b"given", "high", b"high", "kind", b"kind", "limit", b"limit", "low", b"low", "measured", b"measured", "reverse", b"reverse", "table", b"table"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__high: _TypeAlias = _typing.Literal["high"]  # noqa: Y015
     _WhichOneofArgType__high: _TypeAlias = _typing.Literal["_high", b"_high"]  # noqa: Y015
@@ -482,6 +488,7 @@ class ItemAnswer(_message.Message):
     OLD_FIELD_NUMBER: _builtins.int
     ITEM_BYTES_FIELD_NUMBER: _builtins.int
     FIRST_KEPT_FIELD_NUMBER: _builtins.int
+    IS_LOST_FIELD_NUMBER: _builtins.int
     scanned: _builtins.int
     bytes: _builtins.int
     """of the scanned items"""
@@ -495,6 +502,8 @@ class ItemAnswer(_message.Message):
     """of the scanned items, as DynamoDB measures them"""
     first_kept: _builtins.int
     """CHANGED: lower numbers have been trimmed in this shard"""
+    is_lost: _builtins.bool
+    """CHANGED: `after` lies in the gap that a restore has left"""
     @_builtins.property
     def items(self) -> _containers.RepeatedCompositeFieldContainer[Global___Item]: ...
     @_builtins.property
@@ -516,10 +525,11 @@ class ItemAnswer(_message.Message):
         old: _builtins.bool = ...,
         item_bytes: _builtins.int = ...,
         first_kept: _builtins.int = ...,
+        is_lost: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["last", b"last"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "changes", b"changes", "first_kept", b"first_kept", "gone", b"gone", "item_bytes", b"item_bytes", "items", b"items", "last", b"last", "number", b"number", "old", b"old", "scanned", b"scanned"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "changes", b"changes", "first_kept", b"first_kept", "gone", b"gone", "is_lost", b"is_lost", "item_bytes", b"item_bytes", "items", b"items", "last", b"last", "number", b"number", "old", b"old", "scanned", b"scanned"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -822,6 +822,7 @@ class MongoAnswer(_message.Message):
     OPTIONS_FIELD_NUMBER: _builtins.int
     DOCUMENT_BYTES_FIELD_NUMBER: _builtins.int
     INDEX_BYTES_FIELD_NUMBER: _builtins.int
+    LAST_CHANGE_MS_FIELD_NUMBER: _builtins.int
     is_sorted: _builtins.bool
     """the documents are in the requested order"""
     has_work: _builtins.bool
@@ -836,6 +837,8 @@ class MongoAnswer(_message.Message):
     """OPTIONS; for a scan, they come instead of a page if the caller must act on them"""
     document_bytes: _builtins.int
     """SIZES, with `count`"""
+    last_change_ms: _builtins.int
+    """the first page of a SCAN: the time of the shard's newest change"""
     @_builtins.property
     def documents(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     @_builtins.property
@@ -885,12 +888,15 @@ class MongoAnswer(_message.Message):
         options: _builtins.bytes = ...,
         document_bytes: _builtins.int = ...,
         index_bytes: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        last_change_ms: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["failure", b"failure", "last", b"last"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_last_change_ms", b"_last_change_ms", "failure", b"failure", "last", b"last", "last_change_ms", b"last_change_ms"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned", b"abandoned", "changes", b"changes", "count", b"count", "document_bytes", b"document_bytes", "documents", b"documents", "documents_examined", b"documents_examined", "failure", b"failure", "has_more_changes", b"has_more_changes", "has_work", b"has_work", "index_bytes", b"index_bytes", "is_sorted", b"is_sorted", "keys_examined", b"keys_examined", "last", b"last", "names", b"names", "options", b"options", "position", b"position", "records", b"records", "scores", b"scores"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_last_change_ms", b"_last_change_ms", "abandoned", b"abandoned", "changes", b"changes", "count", b"count", "document_bytes", b"document_bytes", "documents", b"documents", "documents_examined", b"documents_examined", "failure", b"failure", "has_more_changes", b"has_more_changes", "has_work", b"has_work", "index_bytes", b"index_bytes", "is_sorted", b"is_sorted", "keys_examined", b"keys_examined", "last", b"last", "last_change_ms", b"last_change_ms", "names", b"names", "options", b"options", "position", b"position", "records", b"records", "scores", b"scores"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__last_change_ms: _TypeAlias = _typing.Literal["last_change_ms"]  # noqa: Y015
+    _WhichOneofArgType__last_change_ms: _TypeAlias = _typing.Literal["_last_change_ms", b"_last_change_ms"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__last_change_ms) -> _WhichOneofReturnType__last_change_ms | None: ...
 
 Global___MongoAnswer: _TypeAlias = MongoAnswer  # noqa: Y015
 

@@ -500,6 +500,7 @@ class StreamOpResult(_message.Message):
     OFFSET_FIELD_NUMBER: _builtins.int
     TRANSACTION_FIELD_NUMBER: _builtins.int
     NUMBER_FIELD_NUMBER: _builtins.int
+    SKIPPED_FIELD_NUMBER: _builtins.int
     error: _builtins.int
     """Kafka's error code, or 1000 if `expected` does not match, or 1001 if an earlier batch of the producer is missing.
     For SET, a mismatch of `expected` is 1002.
@@ -510,6 +511,8 @@ class StreamOpResult(_message.Message):
     """
     number: _builtins.int
     """SET: the version of the settings"""
+    skipped: _builtins.int
+    """APPEND: the size of the partition's gaps before `offset`"""
     @_builtins.property
     def transaction(self) -> Global___StreamTransaction: ...
     def __init__(
@@ -519,10 +522,11 @@ class StreamOpResult(_message.Message):
         offset: _builtins.int = ...,
         transaction: Global___StreamTransaction | None = ...,
         number: _builtins.int = ...,
+        skipped: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["transaction", b"transaction"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "number", b"number", "offset", b"offset", "transaction", b"transaction"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "number", b"number", "offset", b"offset", "skipped", b"skipped", "transaction", b"transaction"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -667,6 +671,7 @@ class StreamAnswer(_message.Message):
     INCARNATION_FIELD_NUMBER: _builtins.int
     CREATED_MS_FIELD_NUMBER: _builtins.int
     MORE_FIELD_NUMBER: _builtins.int
+    GAPS_FIELD_NUMBER: _builtins.int
     error: _builtins.int
     start: _builtins.int
     """the first readable offset"""
@@ -700,6 +705,8 @@ class StreamAnswer(_message.Message):
 
     @_builtins.property
     def transaction(self) -> Global___StreamTransaction: ...
+    @_builtins.property
+    def gaps(self) -> _containers.RepeatedCompositeFieldContainer[Global___StreamGap]: ...
     def __init__(
         self,
         *,
@@ -717,10 +724,11 @@ class StreamAnswer(_message.Message):
         incarnation: _builtins.int = ...,
         created_ms: _builtins.int = ...,
         more: _builtins.bool = ...,
+        gaps: _abc.Iterable[Global___StreamGap] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["transaction", b"transaction"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "closed", b"closed", "created_ms", b"created_ms", "data", b"data", "end", b"end", "error", b"error", "incarnation", b"incarnation", "more", b"more", "next", b"next", "pending", b"pending", "rows", b"rows", "stable", b"stable", "start", b"start", "transaction", b"transaction"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "closed", b"closed", "created_ms", b"created_ms", "data", b"data", "end", b"end", "error", b"error", "gaps", b"gaps", "incarnation", b"incarnation", "more", b"more", "next", b"next", "pending", b"pending", "rows", b"rows", "stable", b"stable", "start", b"start", "transaction", b"transaction"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -738,6 +746,7 @@ class StreamPartition(_message.Message):
     SINCE_MS_FIELD_NUMBER: _builtins.int
     GONE_FIELD_NUMBER: _builtins.int
     THINNED_FIELD_NUMBER: _builtins.int
+    GAPS_FIELD_NUMBER: _builtins.int
     start: _builtins.int
     """the first readable offset"""
     number: _builtins.int
@@ -750,6 +759,10 @@ class StreamPartition(_message.Message):
     """compaction has deleted whole batches, so offsets may have gaps between batches"""
     @_builtins.property
     def settings(self) -> Global___StreamSettings: ...
+    @_builtins.property
+    def gaps(self) -> _containers.RepeatedCompositeFieldContainer[Global___StreamGap]:
+        """one for each restore, the oldest first"""
+
     def __init__(
         self,
         *,
@@ -759,11 +772,40 @@ class StreamPartition(_message.Message):
         since_ms: _builtins.int = ...,
         gone: _builtins.int = ...,
         thinned: _builtins.bool = ...,
+        gaps: _abc.Iterable[Global___StreamGap] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["settings", b"settings"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["gone", b"gone", "number", b"number", "settings", b"settings", "since_ms", b"since_ms", "start", b"start", "thinned", b"thinned"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["gaps", b"gaps", "gone", b"gone", "number", b"number", "settings", b"settings", "since_ms", b"since_ms", "start", b"start", "thinned", b"thinned"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___StreamPartition: _TypeAlias = StreamPartition  # noqa: Y015
+
+@_typing.final
+class StreamGap(_message.Message):
+    """The positions that a restore has skipped in a partition. See node/engines/gaps.py."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    START_FIELD_NUMBER: _builtins.int
+    END_FIELD_NUMBER: _builtins.int
+    TERM_FIELD_NUMBER: _builtins.int
+    start: _builtins.int
+    end: _builtins.int
+    term: _builtins.int
+    """the Raft term in which the shard has continued"""
+    def __init__(
+        self,
+        *,
+        start: _builtins.int = ...,
+        end: _builtins.int = ...,
+        term: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end", b"end", "start", b"start", "term", b"term"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StreamGap: _TypeAlias = StreamGap  # noqa: Y015

@@ -26,10 +26,12 @@ import msgspec
 
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.formats.dynamodb_values import Document, check_item_size, expression_error, item_size
+from tenfold.extensions.items.engine import dropped_tables
 from tenfold.extensions.items.engine.drop import delete_batch
 from tenfold.extensions.items.engine.expressions import apply_update, evaluate_condition
 from tenfold.extensions.items.engine.grammar import parse_condition, parse_update
 from tenfold.extensions.items.engine.indexes import index_write_units, update_index, write_units
+from tenfold.extensions.items.engine.operation_names import TABLE_DESCRIPTIONS
 from tenfold.extensions.items.engine.streams import ChangeLog
 from tenfold.extensions.items.engine.syntax import Placeholders, UpdateAction, resolve_name
 from tenfold.extensions.items.engine.tables import (
@@ -222,6 +224,8 @@ class Store(BaseStore[ItemOp, ItemQuery]):
         elif old_json:
             self._sql(DELETE_ITEM, key)
             self._sql("INSERT OR REPLACE INTO gone VALUES(?,?)", (op.table, call.database.commit))
+            if op.table == TABLE_DESCRIPTIONS:
+                dropped_tables.keep_if_streamed(self._sql, old_json, call.now_ms)
 
         for index in settings.indexes:
             update_index(index, before, after, call, lenient=call.database.must_apply)
@@ -360,6 +364,8 @@ class Store(BaseStore[ItemOp, ItemQuery]):
 
     def items(self, query: ItemQuery, call: CallContext) -> ItemAnswer:
         """Return a page of the items in a key range that match the filter."""
+        if query.dropped and query.table == TABLE_DESCRIPTIONS:
+            return dropped_tables.read_page(self._sql, call.key, query, call.now_ms)
         self._settings.check_readable(query.table)
         answer = self._read_page(query, call.key)
         # `gone` is the last commit that deleted an item of the table. A deleted item has no version, so a snapshot

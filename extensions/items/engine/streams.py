@@ -10,6 +10,7 @@ from msgspec.json import encode as encode_json
 from tenfold.cluster.formats.dynamodb_values import Document
 from tenfold.extensions.items.engine.tables import BATCH_ROWS_MAX, wall_clock_s
 from tenfold.node.engines.database.base import CallContext
+from tenfold.node.engines.database.counters import last_autoincrement, read_gaps
 from tenfold.node.engines.database.database import Execute
 from tenfold.proto.gen.items_pb2 import ItemAnswer, ItemChange, ItemTable
 
@@ -51,7 +52,8 @@ class ChangeLog:
         A page has at most `limit` records, and never more than `PAGE_RECORDS_MAX`, which a `limit` of 0 selects.
 
         The answer also has the shard's highest record number (`number`), and the lowest that has not been trimmed
-        (`first_kept`), from which a reader can tell that it has missed records.
+        (`first_kept`), from which a reader can tell that it has missed records. `is_lost` says that `after` is
+        of another incarnation of the log; see node/engines/gaps.py.
         """
         answer = ItemAnswer()
         rows = self._sql(
@@ -66,8 +68,9 @@ class ChangeLog:
             change.number = number
             answer.changes.append(change)
         # SQLite keeps the highest AUTOINCREMENT number, even after its record has been trimmed.
-        row = self._sql("SELECT seq FROM sqlite_sequence WHERE name='item_change'").fetchone()
-        answer.number = row[0] if row is not None else 0
+        answer.number = last_autoincrement(self._sql, "item_change")
+        # The next number is allowed, because an empty stream reports it as its first.
+        answer.is_lost = read_gaps(self._sql, "item_change").is_lost(after, end=answer.number + 1)
         (lowest_number,) = self._sql("SELECT min(number) FROM item_change").fetchone()
         answer.first_kept = lowest_number or (answer.number + 1)
         return answer

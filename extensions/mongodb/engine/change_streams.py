@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from bson import DatetimeMS, Timestamp
 
 from tenfold.extensions.mongodb.engine import pipeline
+from tenfold.extensions.mongodb.engine.cluster_time import to_time_ms, to_timestamp
 from tenfold.extensions.mongodb.engine.cursors import BATCH_BYTES, Cursor
 from tenfold.extensions.mongodb.engine.language import paths, values
 from tenfold.extensions.mongodb.engine.language.collations import SIMPLE, Collating
@@ -88,7 +89,7 @@ class ChangeStream:
         self._positions: dict[int, int] = {}
         self._phase = OPEN
         self._future_start_ms = 0
-        self._token_time = _cluster_time(int(time.time() * 1000))
+        self._token_time = to_timestamp(int(time.time() * 1000))
 
     async def start(self) -> None:
         """Find the starting positions. Raises MongoError."""
@@ -99,10 +100,10 @@ class ChangeStream:
         match self._options:
             case {"resumeAfter": token} | {"startAfter": token}:
                 self._resume(token, shards)
-            case {"startAtOperationTime": Timestamp(time=seconds, inc=increment)}:
-                time_ms = seconds * 1000 + min(max(increment - 1, 0), 1000)
+            case {"startAtOperationTime": Timestamp() as timestamp}:
+                time_ms = to_time_ms(timestamp)
                 self._positions = await read_positions(self._router, shards, time_ms)
-                self._token_time = _cluster_time(min(time_ms, int(time.time() * 1000)))
+                self._token_time = to_timestamp(min(time_ms, int(time.time() * 1000)))
                 self._future_start_ms = time_ms if time_ms > time.time() * 1000 else 0
             case {"startAtOperationTime": _}:
                 raise MongoError(ErrorCode.TYPE_MISMATCH, "'startAtOperationTime' must be a timestamp")
@@ -140,7 +141,7 @@ class ChangeStream:
             async for change in self._next_changes(behind, memory):
                 if change.time_ms < self._future_start_ms:
                     continue
-                self._token_time = max(self._token_time, _cluster_time(change.time_ms))  # Tokens must sort in order.
+                self._token_time = max(self._token_time, to_timestamp(change.time_ms))  # Tokens must sort in order.
                 if self._name and change.revision.kind in ENDING_KINDS:
                     self._phase = DROPPED
                 yield await self._encode(change.time_ms, await self._describe(change))
@@ -199,17 +200,12 @@ class ChangeStream:
     async def _encode(self, time_ms: int, fields: Document) -> bytes:
         """Pass an event through the stream's stages. Return the encoded result, or FILTERED."""
         token = {"_data": self.token}
-        event = {"_id": token, "clusterTime": _cluster_time(time_ms), "wallTime": DatetimeMS(time_ms)}
+        event = {"_id": token, "clusterTime": to_timestamp(time_ms), "wallTime": DatetimeMS(time_ms)}
         results = [result async for result in self._transform(event | fields)]
         if results and results[0].get("_id") != token:
             message = "a stage has changed the _id of an event, so the stream could not be resumed"
             raise MongoError(ErrorCode.CHANGE_STREAM_FATAL_ERROR, message)
         return values.encode(results[0]) if results else FILTERED
-
-
-def _cluster_time(time_ms: int) -> Timestamp:
-    seconds, milliseconds = divmod(time_ms, 1000)
-    return Timestamp(seconds, milliseconds + 1)
 
 
 def _namespace(name: str) -> Document:

@@ -5,7 +5,8 @@ write removed. The document after the write is the `before` of its next change, 
 collection's documents are deleted, each moves to the `dropped_body` of its last change.
 
 A change's *position* is the total size of all changes up to and including it. Positions therefore show both what is
-too old to keep and whether a change is missing. They never go back, not even in a reset.
+too old to keep and whether a change is missing. They never go back. A restore leaves a gap in them (see
+node/engines/gaps.py). A reset logs no deletions, so it skips one position, which no reader can pass.
 """
 
 from __future__ import annotations
@@ -14,11 +15,16 @@ import time
 from typing import TYPE_CHECKING
 
 from tenfold.extensions.mongodb.engine.language.errors import ErrorCode, MongoError
+from tenfold.node.engines.database.counters import advance_autoincrement, last_autoincrement, read_gaps
 from tenfold.proto.gen.mongodb_pb2 import MongoAnswer, MongoChange, MongoRevision
 
 if TYPE_CHECKING:
     from tenfold.node.engines.database.database import Execute
 
+TABLE = "mongo_change"
+RESET_POSITION = "mongo_change reset to"
+RESET_TIME_MS = "mongo_change reset at"
+"""The rows of `sqlite_sequence` with the end of the log after the last reset that emptied it, and that reset's time."""
 LOG_BYTES = 16 << 20
 """How much of its newest changes a shard keeps."""
 ROW_BYTES = 100
@@ -34,18 +40,33 @@ OUT_SOURCE = ".$tmp.agg_out"
 
 
 def end_position(sql: Execute) -> int:
-    return int(sql("SELECT seq FROM sqlite_sequence WHERE name='mongo_change'").get or 0)
+    return last_autoincrement(sql, TABLE)
 
 
 def position_before(sql: Execute, time_ms: int) -> int:
-    """Return the position of the last change before a time, or 0 if the log has none."""
-    return int(sql("SELECT max(position) FROM mongo_change WHERE time_ms<?", (time_ms,)).get or 0)
+    """Return the position of the last change or reset before a time, or 0 if the log has neither."""
+    last_change = int(sql("SELECT max(position) FROM mongo_change WHERE time_ms<?", (time_ms,)).get or 0)
+    is_after_reset = time_ms >= last_autoincrement(sql, RESET_TIME_MS)
+    return max(last_change, last_autoincrement(sql, RESET_POSITION) if is_after_reset else 0)
+
+
+def note_reset(sql: Execute) -> bool:
+    """Invalidate all positions once a reset has emptied the log. Return whether that has changed anything."""
+    end = end_position(sql)
+    if end == last_autoincrement(sql, RESET_POSITION) or sql("SELECT 1 FROM mongo_change LIMIT 1").get:
+        return False
+    advance_autoincrement(sql, TABLE, end + 1)
+    advance_autoincrement(sql, RESET_POSITION, end + 1)
+    advance_autoincrement(sql, RESET_TIME_MS, int(time.time() * 1000))
+    return True
 
 
 def has_all_after(sql: Execute, position: int) -> bool:
     """Return whether the log still has every change after a position."""
     start = sql("SELECT position-size FROM mongo_change WHERE position>? ORDER BY position LIMIT 1", (position,)).get
-    return bool(position == (end_position(sql) if start is None else start))
+    if start is None:
+        start = end_position(sql)
+    return bool(position == start or read_gaps(sql, TABLE).skip(position) == start)
 
 
 def append(
@@ -62,7 +83,10 @@ def append(
 
 def needs_trimming(sql: Execute) -> bool:
     oldest = sql("SELECT min(position) FROM mongo_change").get
-    return oldest is not None and oldest + TRIM_STEP_BYTES < end_position(sql) - LOG_BYTES
+    if oldest is None or (end := end_position(sql)) - oldest <= LOG_BYTES + TRIM_STEP_BYTES:
+        return False
+    gaps = read_gaps(sql, TABLE)
+    return gaps.to_dense(end) - gaps.to_dense(oldest) > LOG_BYTES + TRIM_STEP_BYTES
 
 
 def trim(sql: Execute) -> bool:
@@ -115,8 +139,14 @@ def read_page(sql: Execute, name: str, prefix: str, after: int) -> MongoAnswer:
             if change.revision.kind != MongoRevision.INDEX and not is_repeated:
                 answer.changes.append(change)
         answer.position = position
+    answer.position = read_gaps(sql, TABLE).skip(answer.position)
     answer.has_more_changes = answer.position < end_position(sql)
     return answer
+
+
+def last_change_ms(sql: Execute) -> int:
+    """Return the time of the newest change, or 0 if the log is empty."""
+    return int(sql("SELECT time_ms FROM mongo_change ORDER BY position DESC LIMIT 1").get or 0)
 
 
 def _is_second_half_of_rename(change: MongoChange, prefix: str) -> bool:

@@ -112,7 +112,10 @@ def run_query(sql: Execute, name: str, query: MongoQuery) -> MongoAnswer:
     try:
         match query.kind:
             case MongoQuery.SCAN:
-                return scans.read_page(staging.open_collection(sql, name, query.view), name, query)
+                page = scans.read_page(staging.open_collection(sql, name, query.view), name, query)
+                if not query.HasField("after"):
+                    page.last_change_ms = changes.last_change_ms(sql)
+                return page
             case MongoQuery.EXPLAIN:
                 return scans.explain(Collection.find(sql, name), query)
             case MongoQuery.LIST_INDEXES:

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.extensions.mongodb.engine import searches
+from tenfold.extensions.mongodb.engine.cluster_time import OperationTime
 from tenfold.extensions.mongodb.engine.failures import error_of, failure_of
 from tenfold.extensions.mongodb.engine.indexes import ID_INDEX, parse_sort
 from tenfold.extensions.mongodb.engine.language import values
@@ -146,6 +147,7 @@ class Router:
         self._is_upgraded = is_upgraded
         self._commit_timeout_s: float | None = None
         self._transaction: MongoTransaction | None = None
+        self._operation_time: OperationTime | None = None
         self.lag_ms = 0
         """How old a state the queries see, under a `stale-reads` fault."""
         self.loses_writes = False
@@ -155,6 +157,12 @@ class Router:
         """Return a router that raises CommitTimeout if a single operation takes longer. A write may have many."""
         router = copy.copy(self)
         router._commit_timeout_s = timeout_s
+        return router
+
+    def timed_by(self, operation_time: OperationTime) -> Router:
+        """Return a router that reports its reads to a command's `operation_time`."""
+        router = copy.copy(self)
+        router._operation_time = operation_time
         return router
 
     def within(self, transaction: MongoTransaction) -> Router:
@@ -230,6 +238,8 @@ class Router:
         answer = MongoAnswer.FromString(body)
         if answer.HasField("failure"):
             raise error_of(answer.failure)
+        if self._operation_time is not None and answer.HasField("last_change_ms"):
+            self._operation_time.note_read(answer.last_change_ms)
         return answer
 
     # -- reading -------------------------------------------------------------------------------------------------------

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from types import MappingProxyType
 
+from tenfold.extensions.mongodb.engine.changes import note_reset
 from tenfold.node.engines.database.base import BaseStore
 from tenfold.node.engines.database.database import Database
 from tenfold.proto.gen.mongodb_pb2 import MongoOp, MongoQuery
@@ -71,6 +72,9 @@ class Store(BaseStore[MongoOp, MongoQuery]):
         if op.key.startswith(SESSION_KEY_PREFIX.encode()):
             return super().locks(op)
         return [*super().locks(op), (barrier, True)]
+
+    def wipe_kept_tables(self, rows_max: int, now_ms: int) -> int:
+        return int(note_reset(self._sql))
 
     def run(self, op: TxnOp, now_ms: int, database: Database) -> bytes:
         """Run the `MongoOp` in `op.body` on the collection named `op.key`, and return a serialised `MongoResult`."""

@@ -19,6 +19,10 @@ from tenfold.node.engines.database.connection import ApplicationFactory, Connect
 from tenfold.node.engines.database.database import Database, Execute
 from tenfold.node.engines.database.id_time import begin_era
 from tenfold.node.engines.database.pages import HEADER, HEADER_KEY, AppliedPages, PageStore
+from tenfold.node.engines.gaps import Gap, Gaps
+
+GAP_PREFIX = "gap in {table} after "
+"""A gap is a row of `sqlite_sequence`, which a reset spares. Its name ends with its start, and its value is its end."""
 
 
 def advance_counters(
@@ -66,3 +70,17 @@ def advance_autoincrement(sql: Execute, table: str, floor: int) -> None:
     last_number = last_autoincrement(sql, table)
     sql("DELETE FROM sqlite_sequence WHERE name=?", (table,))
     sql("INSERT INTO sqlite_sequence VALUES(?, ?)", (table, max(last_number, floor)))
+
+
+def leave_gap(sql: Execute, table: str, floor: int) -> None:
+    """Make the numbers of a restored table's later rows jump, and record the gap. `floor` is the commit number."""
+    gap = Gap.after(last_autoincrement(sql, table), floor)
+    advance_autoincrement(sql, table, gap.end)
+    sql("INSERT INTO sqlite_sequence VALUES(?, ?)", (f"{GAP_PREFIX.format(table=table)}{gap.start}", gap.end))
+
+
+def read_gaps(sql: Execute, table: str) -> Gaps:
+    """Return the gaps that `leave_gap` has recorded for a table."""
+    prefix = GAP_PREFIX.format(table=table)
+    rows = sql("SELECT name, seq FROM sqlite_sequence WHERE name GLOB ?", (f"{prefix}*",)).fetchall()
+    return Gaps(Gap(int(name.removeprefix(prefix)), end) for name, end in rows)

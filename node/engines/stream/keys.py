@@ -55,6 +55,8 @@ TRANSACTIONAL_ID = b"p"
 """producer id -> transactional id"""
 PRODUCER_COUNTER = b"c"
 """The number of producer ids that this shard has allocated."""
+FIRST_GAP = b"r"
+"""The StreamGap with which a new partition begins. Only a restored shard has it (see partition_gaps.py)."""
 IDLE_MARK = b"z"
 """key of a producer's row -> its checksum, and the shard time since which it is unchanged (see idle_producers.py)"""
 

@@ -6,6 +6,8 @@ iterator has the form STREAM_ARN|SHARD|NUMBER, and reading continues after that 
 A `table` here is a table's stored description. It has `StreamSpecification` only while its latest stream is enabled.
 It also has two internal fields for streams: `LatestView` is the view type of its latest stream, and `Past` maps the
 label of each earlier stream to its view type. A stream's label is the time of its creation in ISO 8601.
+
+The streams of a deleted table are disabled, and stay readable for a day.
 """
 
 from __future__ import annotations
@@ -20,13 +22,16 @@ from tenfold.extensions.aws.protocols.aws.faults import ExpiredIterators
 from tenfold.extensions.aws.protocols.aws.operations import Json
 from tenfold.extensions.dynamodb.protocols.dynamodb.errors import DynamoDbError, not_found, validation_error
 from tenfold.extensions.dynamodb.protocols.dynamodb.tables import TableOperations
-from tenfold.extensions.dynamodb.protocols.dynamodb.validation import PAGE_MAX, name_in_arn, page_of_names
+from tenfold.extensions.dynamodb.protocols.dynamodb.validation import PAGE_MAX, name_in_arn, page_of_names, table_name
+from tenfold.extensions.items import client as items
+from tenfold.extensions.items.client.schema import TABLES
 from tenfold.extensions.items.engine.maintenance import latest_stream_name
 from tenfold.node.faults.effects import shortened_size
 from tenfold.proto.gen.items_pb2 import ItemAnswer, ItemChange, ItemQuery
 
 RECORD_HEADER: Json = {"eventVersion": "1.1", "eventSource": "aws:dynamodb"}
 TRIMMED_MESSAGE = "The operation attempted to read past the oldest stream record in a shard."
+LOST_MESSAGE = "The operation attempted to read from a stream record that was lost in a restore."
 RECORDS_MAX = 1000
 NUMBER_LIMIT = 1 << 63
 """Change numbers are SQLite integers, and therefore lower than this."""
@@ -40,9 +45,14 @@ class StreamOperations(TableOperations):
         if start := request.get("ExclusiveStartStreamArn"):
             _parse_stream_arn(start, "ExclusiveStartStreamArn")  # This only validates it.
         if "TableName" in request:
-            tables = [await self.fetch_description(request["TableName"])]
+            name = table_name(request["TableName"])
+            tables = [await self._fetch_description_or_empty(name), *await self._fetch_deleted(name)]
+            if not any(tables):
+                raise not_found("Table", name)
         else:
             tables = await asyncio.gather(*map(self._fetch_description_or_empty, await self._items.names()))
+            for deleted in await asyncio.gather(*(self._fetch_deleted(shard=shard) for shard in self._items.shards)):
+                tables += deleted
         streams = {}
         for table in tables:
             for label in _stream_labels(table):
@@ -62,6 +72,20 @@ class StreamOperations(TableOperations):
         except DynamoDbError:  # deleted since it was listed
             return {}
 
+    async def _fetch_deleted(self, name: str = "", shard: int = 0) -> list[Json]:
+        """Return the descriptions of the deleted tables that still have streams: those of one name, or of one shard."""
+        tables = []
+        query = items.query(TABLES, name.encode(), dropped=True, all=not name)
+        while True:
+            page = await self._items.ask(query, shard=shard)
+            descriptions = (json.loads(row.document) for row in page.items)
+            # The leader of an older release returns the existing tables instead.
+            tables += [_without_stream(table) for table in descriptions if table["TableStatus"] == "DELETING"]
+            if not page.HasField("last"):
+                return tables
+            key = name.encode() or page.last.partition
+            query = items.query(TABLES, key, low=page.last.sort, dropped=True, all=not name)
+
     async def _fetch_stream(self, arn: str) -> Json:
         """Return the description of the stream's table, as if this were its latest stream.
 
@@ -69,11 +93,12 @@ class StreamOperations(TableOperations):
         """
         name, label = _parse_stream_arn(arn, "StreamArn")
         table = await self._fetch_description_or_empty(name)
+        if name and label not in _stream_labels(table):
+            table = next((table for table in await self._fetch_deleted(name) if label in _stream_labels(table)), {})
         if table.get("LatestStreamLabel") == label:
             return table
         if view := table.get("Past", {}).get(label):
-            disabled = {field: value for field, value in table.items() if field != "StreamSpecification"}
-            return disabled | {"LatestStreamLabel": label, "LatestView": view}
+            return _without_stream(table) | {"LatestStreamLabel": label, "LatestView": view}
         raise not_found("Stream", arn)
 
     async def _read_changes(self, table: Json, shard: int, after: int, limit: int = 1) -> ItemAnswer:
@@ -148,7 +173,7 @@ class StreamOperations(TableOperations):
         return {"ShardIterator": self._expired_iterators.issue(f"{request['StreamArn']}|{shard}|{after}")}
 
     async def _resolve_sequence_number(self, table: Json, shard: int, sequence_number: str) -> int:
-        """Return the change number for a SequenceNumber. Fails if it is out of the shard's range or has been trimmed.
+        """Return the change number for a SequenceNumber. Fails if it is out of the shard's range, trimmed or lost.
 
         A SequenceNumber does not name its shard, so one from another shard is accepted if it is within that range.
         """
@@ -160,6 +185,8 @@ class StreamOperations(TableOperations):
         # stream starts, may therefore belong to a change of another stream. Only `first_kept` shows what was trimmed.
         if number < answer.first_kept:
             raise DynamoDbError("TrimmedDataAccessException", TRIMMED_MESSAGE)
+        if answer.is_lost:
+            raise DynamoDbError("TrimmedDataAccessException", LOST_MESSAGE)
         return number
 
     @cached_property
@@ -174,7 +201,10 @@ class StreamOperations(TableOperations):
         stream_arn, shard, after = self._parse_iterator(request["ShardIterator"])
         table = await self._fetch_stream(stream_arn)
         await self._expired_iterators.check(request["ShardIterator"])
-        changes = (await self._read_changes(table, shard, after, request.get("Limit", RECORDS_MAX))).changes
+        answer = await self._read_changes(table, shard, after, request.get("Limit", RECORDS_MAX))
+        if answer.is_lost:
+            raise DynamoDbError("TrimmedDataAccessException", LOST_MESSAGE)
+        changes = answer.changes
         if not changes and "StreamSpecification" not in table:  # the shard is closed and has been read to its end
             return {"Records": []}
         del changes[await shortened_size(len(changes)) :]
@@ -194,6 +224,11 @@ class StreamOperations(TableOperations):
         if shard not in self._items.shards:
             raise validation_error("Invalid ShardIterator")
         return stream_arn, shard, _parse_number(number_text, "ShardIterator")
+
+
+def _without_stream(table: Json) -> Json:
+    """Return a table's description with its latest stream disabled."""
+    return {field: value for field, value in table.items() if field != "StreamSpecification"}
 
 
 def _stream_labels(table: Json) -> set[str]:

@@ -23,7 +23,7 @@ import msgspec
 from tenfold.cluster.grouping import group_by_key
 from tenfold.extensions.elasticsearch.protocols.elasticsearch import faults
 from tenfold.extensions.elasticsearch.protocols.elasticsearch.aggregation_plan import AggregationPlan
-from tenfold.extensions.elasticsearch.protocols.elasticsearch.errors import summarize_shards
+from tenfold.extensions.elasticsearch.protocols.elasticsearch.errors import lost_cursor_error, summarize_shards
 from tenfold.extensions.elasticsearch.protocols.elasticsearch.features import (
     FEATURE_LOG_SEARCH,
     FEATURE_REPOSITORY_SEARCH,
@@ -46,6 +46,7 @@ from tenfold.proto.gen.search_pb2 import SearchQuery
 
 SHARDS_MAX = 256
 """The most shards that one search may cover."""
+DELETED_INDEX = "its index has been deleted"
 INDEX_FIELD = re.compile(rb"(?:\\[nrt]|[^\w.])_index\b")
 """Finds `_index` in an encoded search. Only such a search needs the index's name and aliases, as do `top_hits` and
 `wrapper`, which hides its query.
@@ -65,12 +66,14 @@ class ScanState(TypedDict, total=False):
     # Only cursors.py uses the following members. The coordinator passes them on unchanged.
     names: str
     """The names of the indexes, separated by commas."""
+    cluster: str
+    """The id of the cluster that issued the cursor. Releases up to 0.11.0 did not record it."""
     key: str
     """The cursor's key in the key-value store. A cursor that never expires has none."""
     body: JsonObject
     """The search of a scroll."""
     ranked: int
-    """For a scroll by score, the offset of the next page in its stored ranking."""
+    """For a scroll with a ranking, the offset of the next page in its stored ranking."""
     first: ScanState
     """Only in the first ID of a scroll: the scroll's position when that ID was issued."""
 
@@ -146,6 +149,8 @@ class Coordinator:
         outcomes = await self._query_shards(targets, plan, state)
         if state is None:
             await faults.fail_one_shard(outcomes)
+        elif "until" in state and None in outcomes:  # These shards had the index when the scan began.
+            raise lost_cursor_error(DELETED_INDEX)
         timed_out = any(isinstance(outcome, TimedOut) for outcome in outcomes)
         # endpoint.py replaces a `took` of 0 with the time that the request took.
         response: JsonObject = {"took": 0, "timed_out": timed_out, "_shards": summarize_shards(outcomes)}
@@ -282,8 +287,9 @@ def _select_targets(indexes: list[Index], state: ScanState | None) -> list[Targe
     """Return all shards of the indexes, or for a scan in progress, those that it began with."""
     shards = {f"{index.number}.{shard}": (index, shard) for index in indexes for shard in index.shards}
     keys = state["until"].keys() if state is not None and "until" in state else shards.keys()
-    # The shards of a deleted index are skipped. The others keep their positions, to which `after` refers.
-    targets = [Target(key, position, *shards[key]) for position, key in enumerate(keys) if key in shards]
+    if not keys <= shards.keys():  # An index that is created again has another number.
+        raise lost_cursor_error(DELETED_INDEX)
+    targets = [Target(key, position, *shards[key]) for position, key in enumerate(keys)]
     if len(targets) > SHARDS_MAX:
         raise request_error(f"{len(targets)} shards are searched, at most {SHARDS_MAX}")
     return targets

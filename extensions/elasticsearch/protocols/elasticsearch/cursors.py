@@ -4,6 +4,7 @@ A *cursor* is either of the two. It holds nothing open on a node, so it survives
 ScanState (see coordinator.py), called `scan` here, with these members:
 
 - `names`: the cursor's indexes.
+- `cluster`: the cluster's id. A restored cluster has another, and refuses the cursor.
 - `until`: each shard's last sequence number when the cursor began. Documents that were created later are left out.
 - `key`: the cursor's key in the key-value store. It ends with a hash of `names`, on which the rights are checked.
 - `body`: the search of a scroll.
@@ -14,8 +15,8 @@ A key in the key-value store says that the cursor is still open. For a scroll it
 a client may keep sending the first id. Every later id contains its own position, so a client that retries with it gets
 the same page again.
 
-A scroll by score cannot continue after its last hit, because scores change with every write. It stores its whole order,
-the ranking, under a second key.
+A scroll cannot rely on continuing after its last hit if writes change its order: scores change with every write, and
+sort values with an update. Such a scroll stores its whole order, the *ranking*, under a second key.
 
 A scroll with `scroll=-1`, or one that a node of an older release began, has no key and never expires.
 """
@@ -46,10 +47,12 @@ from tenfold.extensions.elasticsearch.protocols.elasticsearch.coordinator import
 )
 from tenfold.extensions.elasticsearch.protocols.elasticsearch.dispatch import EXPRESSION_PARAMETERS, Call, Route
 from tenfold.extensions.elasticsearch.protocols.elasticsearch.errors import (
+    lost_cursor_error,
     retryable_error,
     unavailable_error,
     validation_error,
 )
+from tenfold.extensions.elasticsearch.protocols.elasticsearch.features import FEATURE_SORTED_RANKINGS
 from tenfold.extensions.elasticsearch.protocols.elasticsearch.indexes import Index, IndexCatalog
 from tenfold.extensions.elasticsearch.protocols.elasticsearch.search_plan import (
     CREATED_SEQ_BITS,
@@ -79,17 +82,19 @@ SHARD_DOC_SORTS = "_shard_doc", {"_shard_doc": "asc"}, {"_shard_doc": {"order": 
 
 
 class RankingEntry(NamedTuple):
-    """A document in the stored ranking of a scroll by score."""
+    """A document in the stored ranking of a scroll."""
 
     index_name: str
     document_id: str
-    score: float
+    rank: float | list[Json]
+    """Its score, or in a sorted scroll its sort values."""
 
 
 class CursorHandlers:
     """The handlers for scrolls and points in time."""
 
-    def __init__(self, coordinator: Coordinator, indexes: IndexCatalog, kv: Kv) -> None:
+    def __init__(self, coordinator: Coordinator, indexes: IndexCatalog, kv: Kv, cluster_uuid: str) -> None:
+        self._cluster_uuid = cluster_uuid
         self._coordinator = coordinator
         self._indexes = indexes
         self._kv = kv
@@ -128,9 +133,7 @@ class CursorHandlers:
         except TenfoldError as failure:
             raise retryable_error(failure) from None
         if stored is None:
-            raise request_error(
-                "No search context found: it was closed or has expired", "search_context_missing_exception", 404
-            )
+            raise lost_cursor_error("it was closed or has expired")
         return msgspec.json.decode(stored.value)
 
     async def _close(self, scan: ScanState) -> bool:
@@ -145,7 +148,7 @@ class CursorHandlers:
     def _new_scan(self, indexes: list[Index], keep_alive_s: float, kind: str) -> ScanState:
         """Return the state of a new cursor. `kind` is "scroll" or "pit". With a negative keep-alive it has no key."""
         _check_keep_alive(keep_alive_s)
-        scan = ScanState(names=",".join(index.name for index in indexes))
+        scan = ScanState(names=",".join(index.name for index in indexes), cluster=self._cluster_uuid)
         if keep_alive_s >= 0:
             scan["key"] = f"{kind}/{secrets.token_hex(KEY_RANDOM_BYTES)}-{_hash_names(scan)}"
         return scan
@@ -155,7 +158,7 @@ class CursorHandlers:
     ) -> Json:
         """Return the first page of a scroll, with the ID that continues it.
 
-        A scroll by score first stores its ranking if it can, and otherwise goes in the order of creation.
+        A scroll first stores its ranking if it needs one and can. Without it, one by score goes in creation order.
         `keep_alive_s` is the request's `scroll`; with a negative one, the scroll never expires. If a shard does not
         answer, the request fails with 503.
         """
@@ -165,10 +168,15 @@ class CursorHandlers:
         if not parse_integer("size", body.get("size", DEFAULT_SIZE)) or not tracks_total:
             raise validation_error("[scroll] cannot be used with a [size] of 0 or without [track_total_hits]")
         scan = self._new_scan(indexes, keep_alive_s, "scroll")
-        if parse_sort(body.get("sort") or "_score", indexes) == [BY_SCORE]:
+        keys = parse_sort(body.get("sort") or "_score", indexes)
+        if keys == [BY_SCORE]:
             body = body | {"sort": ["_doc"]}  # A stored ranking restores the order by score within each page.
             if "key" in scan and self._indexes.all_nodes_upgraded():
-                scan = await self._store_ranking(indexes, body, scan, options.deadline)
+                scan = await self._store_ranking(indexes, body, None, scan, options.deadline)
+        elif (
+            "key" in scan and not _is_sorted_by_doc(keys) and self._indexes.all_nodes_upgraded(FEATURE_SORTED_RANKINGS)
+        ):
+            scan = await self._store_ranking(indexes, body, body["sort"], scan, options.deadline)
         response, scan = await self._next_page(indexes, scan | {"body": body}, options)
         scan["body"] = {key: value for key, value in body.items() if key not in ("aggs", "aggregations", "suggest")}
         if "key" in scan:
@@ -176,12 +184,12 @@ class CursorHandlers:
         return {"_scroll_id": _encode_cursor(scan | {"first": _scroll_position(scan)})} | response
 
     async def _store_ranking(
-        self, indexes: list[Index], body: Mapping[str, Json], scan: ScanState, deadline: float | None
+        self, indexes: list[Index], body: Mapping[str, Json], sort: Json, scan: ScanState, deadline: float | None
     ) -> ScanState:
-        """Store the order of a scroll by score. Scores change with every write, so they cannot serve as a position.
+        """Store the order of a scroll by `sort`, or by score if that is None.
 
-        Return the state in which the scroll begins. If the ranking is too large or a shard fails, nothing is stored,
-        and the scroll then goes in the order of creation. Raises a 503 if a shard misses `deadline`.
+        Return the state in which the scroll begins. If the ranking is too large or a shard fails, nothing is stored.
+        Raises a 503 if a shard misses `deadline`.
         """
         search = {key: body[key] for key in ("query", "post_filter", "min_score") if key in body}
         count_response, started_scan = await self._coordinator.scan(
@@ -190,12 +198,15 @@ class CursorHandlers:
         total = count_response["hits"]["total"]["value"]
         if total > WINDOW or count_response["_shards"]["failed"]:
             return scan
+        if sort is not None:
+            search["sort"] = sort
         ranked_response, _ = await self._coordinator.scan(
             indexes, search | {"size": WINDOW}, SearchOptions(ids_only=True, deadline=deadline), started_scan
         )
         if count_response["timed_out"] or ranked_response["timed_out"]:
             raise unavailable_error("a shard did not answer within the [timeout]")
-        ranking = [RankingEntry(hit["_index"], hit["_id"], hit["_score"]) for hit in ranked_response["hits"]["hits"]]
+        rank = "_score" if sort is None else "sort"
+        ranking = [RankingEntry(hit["_index"], hit["_id"], hit[rank]) for hit in ranked_response["hits"]["hits"]]
         if ranked_response["_shards"]["failed"] or len(msgspec.json.encode(ranking)) > RANKING_BYTES_MAX:
             return scan
         await self._save(f"{scan['key']}/ranking", ranking, KEEP_ALIVE_S_MAX)
@@ -222,7 +233,7 @@ class CursorHandlers:
     async def _next_ranked_page(
         self, indexes: list[Index], body: JsonObject, scan: ScanState, options: SearchOptions
     ) -> Page:
-        """Fetch the next documents of a stored ranking by their IDs, in its order and with its scores."""
+        """Fetch the next documents of a stored ranking by their IDs, in its order and with its ranks."""
         ranking = [RankingEntry(*entry) for entry in await self._load(f"{scan['key']}/ranking")]
         size = parse_integer("size", body.get("size", DEFAULT_SIZE))
         start = scan["ranked"]
@@ -235,12 +246,14 @@ class CursorHandlers:
             )
             response, _ = await self._coordinator.scan(indexes, body | {"post_filter": condition}, options, scan)
             fetched = {(hit["_index"], hit["_id"]): hit for hit in response["hits"]["hits"]}
-            for index_name, document_id, score in entries:
+            for index_name, document_id, rank in entries:
                 if hit := fetched.get((index_name, document_id)):
-                    hits.append({key: value for key, value in hit.items() if key != "sort"} | {"_score": score})
+                    unranked = {key: value for key, value in hit.items() if key != "sort"}
+                    hits.append(unranked | {"sort" if isinstance(rank, list) else "_score": rank})
             if hits or start >= len(ranking) or response["_shards"]["failed"] or response["timed_out"]:
                 break
-        max_score = ranking[0].score if ranking else None
+        is_by_score = ranking and not isinstance(ranking[0].rank, list)
+        max_score = ranking[0].rank if is_by_score else response["hits"].get("max_score")
         response["hits"] = {"total": {"value": len(ranking), "relation": "eq"}, "max_score": max_score, "hits": hits}
         return Page(response, scan | {"ranked": start})
 
@@ -274,6 +287,8 @@ class CursorHandlers:
 
     async def _scanned_indexes(self, scan: ScanState) -> list[Index]:
         """Return the indexes of a cursor, or none if they had no documents when it began."""
+        if scan.get("cluster", self._cluster_uuid) != self._cluster_uuid:
+            raise lost_cursor_error("it is of another cluster, or from before a restore")
         return await self._indexes.select(scan["names"]) if scan["until"] else []
 
     async def _clear_scrolls(self, call: Call) -> Json:

@@ -109,7 +109,7 @@ class ElasticsearchEndpoint(Pipeline[RoutedRequest, Result]):
         indexes = IndexCatalog(search, templates, all_support)
         documents = DocumentHandlers(search, indexes)
         coordinator = Coordinator(search, indexes)
-        cursors = CursorHandlers(coordinator, indexes, kv)
+        cursors = CursorHandlers(coordinator, indexes, kv, cluster_uuid)
         self.routes = [
             *ClusterHandlers(indexes, nodes, cluster_uuid).routes,
             *CatalogHandlers(indexes).routes,

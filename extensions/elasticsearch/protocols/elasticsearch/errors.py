@@ -14,6 +14,11 @@ from tenfold.extensions.search.engine.errors import ElasticsearchError, parsing_
 from tenfold.extensions.search.engine.messages import JsonObject
 
 
+def lost_cursor_error(reason: str) -> ElasticsearchError:
+    """Return the error for a scroll or a point in time that cannot continue."""
+    return request_error(f"No search context found: {reason}", "search_context_missing_exception", 404)
+
+
 def validation_error(reason: str) -> ElasticsearchError:
     """Return the error for a request whose parts are missing or contradict each other."""
     return request_error(reason, "action_request_validation_exception")

@@ -177,9 +177,9 @@ class IndexCatalog:
         self._name_cache = MetadataCache(self._select_cacheable, LEASE_S, search._context)
         self._all_support = all_support
 
-    def all_nodes_upgraded(self) -> bool:
-        """Return whether every node runs at least release 0.3."""
-        return self._all_support(FEATURE_INDEX_OPTIONS)
+    def all_nodes_upgraded(self, flag: str = FEATURE_INDEX_OPTIONS) -> bool:
+        """Return whether every node has a feature flag, by default that of release 0.3."""
+        return self._all_support(flag)
 
     def require_upgraded(self, feature: str, flag: str = FEATURE_INDEX_OPTIONS) -> None:
         """Reject the use of a feature while a node without its flag may be in the cluster."""

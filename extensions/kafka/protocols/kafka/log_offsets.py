@@ -40,6 +40,7 @@ from tenfold.extensions.kafka.protocols.kafka.api import Caller, gather_results
 from tenfold.extensions.kafka.protocols.kafka.broker import get_topic
 from tenfold.extensions.kafka.protocols.kafka.errors import KafkaError
 from tenfold.extensions.kafka.protocols.kafka.messages import NO_THROTTLE
+from tenfold.node.engines.stream.partition_gaps import end_of_term
 from tenfold.node.replication.slices import TimeSlices
 from tenfold.proto.gen.stream_pb2 import StreamAnswer, StreamOp, StreamQuery
 
@@ -126,7 +127,10 @@ class LogOffsetHandlers:
     async def offset_for_leader_epoch(
         self, request: OffsetForLeaderEpochRequest, caller: Caller
     ) -> OffsetForLeaderEpochResponse:
-        """Return the end of each partition for any epoch, because a record that was read is never truncated."""
+        """Return where each partition's epoch ends, so that a consumer notices a truncation (KIP-320).
+
+        Only a restore truncates records that were read. For an epoch since then, the partition's end is good enough.
+        """
         work = [
             query_partition(self._stream, topic.topic, row.partition)
             for topic in request.topics
@@ -221,11 +225,12 @@ def _build_epoch_result(row: OffsetForLeaderPartition, result: StreamAnswer | Ka
     """Report one partition's end offset, or its error."""
     if isinstance(result, KafkaError):
         return EpochEndOffset(error_code=result.code, partition=row.partition, leader_epoch=row.leader_epoch)
+    cut_offset = end_of_term(result.gaps, row.leader_epoch) if row.leader_epoch >= 0 else None
     return EpochEndOffset(
         error_code=ErrorCode.none,
         partition=row.partition,
         leader_epoch=row.leader_epoch,
-        end_offset=i64(result.end),
+        end_offset=i64(result.end if cut_offset is None else cut_offset),
     )
 
 

@@ -24,9 +24,12 @@ from tenfold.extensions.kinesis.protocols.kinesis.streams import (
     Stream,
     finish_resharding,
     format_shard_id,
+    is_lost,
     to_milliseconds,
 )
 from tenfold.extensions.kinesis.protocols.kinesis.tokens import ShardIterator
+from tenfold.node.engines.gaps import Gaps
+from tenfold.node.engines.stream.partition_gaps import gaps_of
 from tenfold.proto.gen.stream_pb2 import StreamAnswer, StreamQuery
 
 RESPONSE_BYTES = 4 * 1024 * 1024
@@ -54,16 +57,17 @@ async def create_iterator(client: StreamClient, stream: Stream, request: Json, n
         query.kind = StreamQuery.TIME
         query.offset = skip_before_ms  # A TIME query takes the time in this field.
     answer = await client.query_partition(query)
+    gaps = gaps_of(answer.gaps)
     match iterator_type:
         case "TRIM_HORIZON":
-            offset = answer.start
+            position = gaps.from_dense(answer.start)
         case "LATEST":
-            offset = answer.stable  # The records of an open transaction are still to come.
+            position = gaps.from_dense(answer.stable)  # The records of an open transaction are still to come.
         case "AT_TIMESTAMP":  # This finds the batch. The reader skips its records before `skip_before_ms`.
-            offset = read_header(answer.data).base_offset if answer.data else answer.end
+            position = gaps.from_dense(read_header(answer.data).base_offset if answer.data else answer.end)
         case _:  # AT_SEQUENCE_NUMBER or AFTER_SEQUENCE_NUMBER.
-            offset = _offset_at_sequence_number(stream, partition, request, answer.end)
-    return ShardIterator(stream.name, stream.settings.incarnation, partition, offset, now_ms, skip_before_ms)
+            position = _position_at_sequence_number(stream, partition, request, answer)
+    return ShardIterator(stream.name, stream.settings.incarnation, partition, position, now_ms, skip_before_ms)
 
 
 def _check_iterator_parameter(request: Json, parameter: str, is_needed: bool) -> None:
@@ -76,22 +80,22 @@ def _check_iterator_parameter(request: Json, parameter: str, is_needed: bool) ->
         raise invalid_argument(f"The ShardIteratorType {request['ShardIteratorType']} {problem} {parameter}.")
 
 
-def _offset_at_sequence_number(stream: Stream, partition: int, request: Json, end_offset: int) -> int:
-    """Return the offset of StartingSequenceNumber, or the next offset for the type AFTER_SEQUENCE_NUMBER.
+def _position_at_sequence_number(stream: Stream, partition: int, request: Json, bounds: StreamAnswer) -> int:
+    """Return the position of StartingSequenceNumber, or the next one for the type AFTER_SEQUENCE_NUMBER.
 
-    `end_offset` is the offset that the partition's next record will get. Raises KinesisError unless the shard has
-    issued the number.
+    Raises KinesisError unless the shard has issued the number, or if a restore has lost its record.
     """
     sequence_number = request["StartingSequenceNumber"]
-    offset = stream.offset_of(partition, sequence_number)
-    if offset is None or offset >= end_offset:
+    position = stream.position_of(partition, sequence_number)
+    if position is None or is_lost(bounds, position + 1):
         raise invalid_argument(
             f"StartingSequenceNumber {sequence_number} used in GetShardIterator on shard {request['ShardId']} in "
-            f"stream {stream.name} is invalid because it did not come from this shard."
+            f"stream {stream.name} is invalid because it did not come from this shard"
+            f"{', or its record was lost in a restore' if bounds.gaps else ''}."
         )
     if request["ShardIteratorType"] == "AFTER_SEQUENCE_NUMBER":
-        return offset + 1
-    return max(offset, 0)  # The shard's own StartingSequenceNumber precedes its first record.
+        return position + 1
+    return max(position, 0)  # The shard's own StartingSequenceNumber precedes its first record.
 
 
 class ShardReader:
@@ -101,7 +105,9 @@ class ShardReader:
         self._stream = stream
         self._partition = iterator.partition
         self._limit = limit
-        self._offset = iterator.offset
+        self._start = iterator.position
+        self._gaps = Gaps()
+        self._offset = iterator.position  # This is right unless the partition has gaps.
         self._skip_before_ms = iterator.skip_before_ms
         self._records: list[Json] = []
         self._record_bytes = 0
@@ -121,16 +127,17 @@ class ShardReader:
         """
         query = StreamQuery(topic=self._stream.name, partition=self._partition, committed=True)
         query.bytes_max = min(READ_BYTES, max(self._limit, 1) * READ_BYTES_PER_RECORD)
-        for _ in range(READS_MAX):
-            query.offset = self._offset
-            answer = await client.query_partition(query)
+        answer = await self._read_first_page(client, query)
+        for reads_left in reversed(range(READS_MAX)):
             if _is_quick_to_decode(answer.data):
                 self.add_page(answer)
             else:
                 await asyncio.to_thread(self.add_page, answer)
-            if self._is_full or self._offset >= answer.stable:
+            if self._is_full or self._offset >= answer.stable or not reads_left:
                 break
             query.bytes_max = READ_BYTES
+            query.offset = self._offset
+            answer = await client.query_partition(query)
         if self._offset >= answer.end and self._partition in self._stream.children:
             if answer.closed:  # No record can follow, so there is no next iterator.
                 children = describe_children(self._stream, self._partition)
@@ -138,16 +145,38 @@ class ShardReader:
             await finish_resharding(client, self._stream)
         return self._response(now_ms, is_caught_up=self._offset >= answer.stable)
 
+    async def _read_first_page(self, client: StreamClient, query: StreamQuery) -> StreamAnswer:
+        """Find the iterator's offset, and read the page there. Raises KinesisError if its position is lost.
+
+        After that error, consumers ask for a new iterator at their last sequence number.
+        """
+        query.offset = self._offset
+        answer = await client.query_partition(query)
+        if is_lost(answer, self._start):
+            raise KinesisError(
+                "ExpiredIteratorException", "Iterator expired. A restore has lost the records before it."
+            )
+        self._gaps = gaps_of(answer.gaps)
+        self._offset = self._gaps.to_dense(self._start)
+        if self._offset == query.offset:
+            return answer
+        query.offset = self._offset
+        return await client.query_partition(query)
+
+    def _sequence_number(self, offset: int) -> str:
+        return self._stream.sequence_number(self._partition, self._gaps.from_dense(offset))
+
     def _response(self, now_ms: int, *, is_caught_up: bool) -> Json:
         """Return the collected records with the next iterator. `is_caught_up` means no committed record is left."""
         incarnation = self._stream.settings.incarnation
-        position = ShardIterator(
-            self._stream.name, incarnation, self._partition, self._offset, now_ms, self._skip_before_ms
+        position = self._gaps.from_dense(self._offset)
+        iterator = ShardIterator(
+            self._stream.name, incarnation, self._partition, position, now_ms, self._skip_before_ms
         )
         age_ms = 0 if self._last_time_ms is None else now_ms - self._last_time_ms
         return {
             "Records": self._records,
-            "NextShardIterator": position.encode(),
+            "NextShardIterator": iterator.encode(),
             # Programs take 0 to mean that they have read everything.
             "MillisBehindLatest": 0 if is_caught_up else max(age_ms, 1),
         }
@@ -181,7 +210,7 @@ class ShardReader:
 
     def _damaged_batch_error(self, batch: bytes, error: ValueError) -> KinesisError:
         """Return the error for a batch that cannot be decoded. It names the sequence number after which to continue."""
-        last = self._stream.sequence_number(self._partition, read_header(batch).last_offset)
+        last = self._sequence_number(read_header(batch).last_offset)
         return invalid_argument(f"A producer has stored invalid records: {error}. Continue after the number {last}.")
 
     def _add_record(self, record: Record) -> None:
@@ -197,7 +226,7 @@ class ShardReader:
         self._record_bytes += len(key) + len(data)
         self._records.append(
             {
-                "SequenceNumber": self._stream.sequence_number(self._partition, record.offset),
+                "SequenceNumber": self._sequence_number(record.offset),
                 "ApproximateArrivalTimestamp": time_ms / 1000,
                 "Data": base64.b64encode(data).decode(),
                 "PartitionKey": key.decode(errors="backslashreplace"),

@@ -10,13 +10,14 @@ from tenfold.client.stream.topics import BEYOND_END
 from tenfold.extensions.aws.protocols.aws.operations import Json
 from tenfold.extensions.kinesis.protocols.kinesis.errors import invalid_argument
 from tenfold.extensions.kinesis.protocols.kinesis.streams import (
-    BEFORE_FIRST_OFFSET,
+    BEFORE_FIRST_POSITION,
     SHARD_ID,
     Stream,
     finish_resharding,
     format_shard_id,
     to_milliseconds,
 )
+from tenfold.node.engines.stream.partition_gaps import gaps_of
 from tenfold.proto.gen.stream_pb2 import StreamQuery
 
 
@@ -62,25 +63,28 @@ def _passes(stream: Stream, partition: int, shard_filter: Json) -> bool:
 
 async def describe_shards(client: StreamClient, stream: Stream, partitions: Sequence[int]) -> list[Json]:
     """Return the entries of a list of shards. Only a closed shard has an EndingSequenceNumber."""
-    last_offsets = await _last_offsets(client, stream, [number for number in partitions if number in stream.children])
+    last_positions = await _last_positions(
+        client, stream, [number for number in partitions if number in stream.children]
+    )
     entries = []
     for partition in partitions:
-        numbers = {"StartingSequenceNumber": stream.sequence_number(partition, BEFORE_FIRST_OFFSET)}
-        if partition in last_offsets:
-            numbers["EndingSequenceNumber"] = stream.sequence_number(partition, last_offsets[partition])
+        numbers = {"StartingSequenceNumber": stream.sequence_number(partition, BEFORE_FIRST_POSITION)}
+        if partition in last_positions:
+            numbers["EndingSequenceNumber"] = stream.sequence_number(partition, last_positions[partition])
         parents = zip(("ParentShardId", "AdjacentParentShardId"), _parent_ids(stream, partition), strict=False)
         entries.append(_identify(stream, partition) | dict(parents) | {"SequenceNumberRange": numbers})
     return entries
 
 
-async def _last_offsets(client: StreamClient, stream: Stream, closed: Sequence[int]) -> dict[int, int]:
-    """Return the last offset of each closed shard. It is final only once the partition itself refuses records."""
+async def _last_positions(client: StreamClient, stream: Stream, closed: Sequence[int]) -> dict[int, int]:
+    """Return the last position of each closed shard. It is final only once the partition refuses records."""
     queries = [StreamQuery(topic=stream.name, partition=partition, offset=BEYOND_END) for partition in closed]
     answers = await asyncio.gather(*map(client.query_partition, queries))
     if not all(answer.closed for answer in answers):
         await finish_resharding(client, stream)
         answers = await asyncio.gather(*map(client.query_partition, queries))
-    return {partition: answer.end - 1 for partition, answer in zip(closed, answers, strict=True)}
+    last_positions = (gaps_of(answer.gaps).from_dense(answer.end - 1) for answer in answers)
+    return dict(zip(closed, last_positions, strict=True))
 
 
 def describe_children(stream: Stream, partition: int) -> list[Json]:

@@ -1,6 +1,9 @@
 """A topic as Kinesis clients see it: a stream, whose shards are the topic's partitions.
 
 In this package a *partition* is the number of a Kinesis shard. Tenfold's own shards are always called Raft shards.
+
+Iterators and sequence numbers contain *positions*. A record's position is its offset, plus the gaps that restores have
+left before it. See node/engines/gaps.py.
 """
 
 from __future__ import annotations
@@ -18,18 +21,19 @@ from tenfold.cluster.formats.record_batches import TOPIC_NAME
 from tenfold.extensions.aws.protocols.aws.operations import Json
 from tenfold.extensions.aws.protocols.aws.regions import ACCOUNT, format_arn
 from tenfold.extensions.kinesis.protocols.kinesis.errors import invalid_argument, not_found, stream_not_found
-from tenfold.proto.gen.stream_pb2 import KinesisShard, StreamOp, StreamSettings
+from tenfold.node.engines.stream.partition_gaps import gaps_of
+from tenfold.proto.gen.stream_pb2 import KinesisShard, StreamAnswer, StreamOp, StreamSettings
 
 HASH_KEY_COUNT = 1 << 128
 HOUR_MS = 3_600_000
 RETENTION_HOURS_MIN = 24
 RETENTION_HOURS_MAX = 8760
-BEFORE_FIRST_OFFSET = -1
-"""The offset of a shard's StartingSequenceNumber, which no record has."""
+BEFORE_FIRST_POSITION = -1
+"""The position of a shard's StartingSequenceNumber, which no record has."""
 SHARD_ID = re.compile(r"[^-]*-([0-9]{1,12})")
 """AWS reads only the number in a shard id."""
 
-_OFFSET_DIGITS = 19  # Enough for any 63-bit offset.
+_POSITION_DIGITS = 19  # Enough for any 63-bit position.
 _QUOTED_ARN_CHARS = 200  # How much of a malformed ARN an error message quotes.
 _ARN = re.compile(r"arn:aws[a-z-]*:kinesis:[a-z0-9-]+:(?P<account>[0-9]{12}):stream/(?P<name>[a-zA-Z0-9_.-]{1,128})")
 
@@ -112,18 +116,18 @@ class Stream:
         """Return the open partition whose range contains a hash key."""
         return self.open_partitions[bisect_right(self.open_partitions, hash_key, key=self._first_hash_key) - 1]
 
-    def sequence_number(self, partition: int, offset: int) -> str:
-        """Return the sequence number of a record: the digits that identify its shard, followed by its offset plus 1.
+    def sequence_number(self, partition: int, position: int) -> str:
+        """Return the sequence number of a record: the digits that identify its shard, and its position plus 1.
 
         All sequence numbers have the same length, so they also sort as strings.
         """
-        return f"{self._sequence_prefix(partition)}{offset - BEFORE_FIRST_OFFSET:0{_OFFSET_DIGITS}}"
+        return f"{self._sequence_prefix(partition)}{position - BEFORE_FIRST_POSITION:0{_POSITION_DIGITS}}"
 
-    def offset_of(self, partition: int, sequence_number: str) -> int | None:
-        """Return the offset in a sequence number, or None if the number is of another shard or stream."""
-        if sequence_number[:-_OFFSET_DIGITS] != self._sequence_prefix(partition):
+    def position_of(self, partition: int, sequence_number: str) -> int | None:
+        """Return the position in a sequence number, or None if the number is of another shard or stream."""
+        if sequence_number[:-_POSITION_DIGITS] != self._sequence_prefix(partition):
             return None
-        return int(sequence_number[-_OFFSET_DIGITS:]) + BEFORE_FIRST_OFFSET
+        return int(sequence_number[-_POSITION_DIGITS:]) + BEFORE_FIRST_POSITION
 
     def _sequence_prefix(self, partition: int) -> str:
         """Return the digits that identify a shard: a 4, ten digits of the incarnation, and four of the partition.
@@ -131,6 +135,12 @@ class Stream:
         The first digit is constant, because a sequence number must not start with 0.
         """
         return f"4{self.settings.incarnation % 10**10:010}{partition:04}"
+
+
+def is_lost(bounds: StreamAnswer, position: int) -> bool:
+    """Return whether a reader at `position` has passed a record that the partition with these bounds does not have."""
+    gaps = gaps_of(bounds.gaps)
+    return gaps.is_lost(position, gaps.from_dense(bounds.end))
 
 
 def even_ranges(count: int) -> list[range]:

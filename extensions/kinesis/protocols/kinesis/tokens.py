@@ -18,7 +18,7 @@ ITERATOR_LIFETIME_MS = 300_000
 
 _StreamName = Annotated[str, msgspec.Meta(pattern=r"\A[a-zA-Z0-9_.-]{1,128}\Z")]
 _Partition = Annotated[int, msgspec.Meta(ge=0, lt=PARTITIONS_MAX)]
-_OffsetOrTime = Annotated[int, msgspec.Meta(ge=0, le=BEYOND_END)]
+_PositionOrTime = Annotated[int, msgspec.Meta(ge=0, le=BEYOND_END)]
 
 
 class Opaque(msgspec.Struct, array_like=True, frozen=True, tag=True):
@@ -51,11 +51,11 @@ class NextToken(Token, frozen=True):
 
 
 class ShardIterator(Token, frozen=True):
-    """Continues reading a partition at `offset`. It expires ITERATOR_LIFETIME_MS after `issued_ms`."""
+    """Continues reading a partition at `position`. It expires ITERATOR_LIFETIME_MS after `issued_ms`."""
 
-    offset: _OffsetOrTime
-    issued_ms: _OffsetOrTime
-    skip_before_ms: _OffsetOrTime = 0
+    position: _PositionOrTime
+    issued_ms: _PositionOrTime
+    skip_before_ms: _PositionOrTime = 0
     """For an AT_TIMESTAMP iterator, the time before which records are skipped. It may lie in the future.
 
     It is 0 for other iterators, and once a record has been returned.

@@ -33,11 +33,12 @@ from tenfold.extensions.kinesis.protocols.kinesis.errors import (
 )
 from tenfold.extensions.kinesis.protocols.kinesis.shapes import PUT_BYTES_MAX, RECORD_BYTES_MAX
 from tenfold.extensions.kinesis.protocols.kinesis.streams import (
-    BEFORE_FIRST_OFFSET,
+    BEFORE_FIRST_POSITION,
     HASH_KEY_COUNT,
     Stream,
     format_shard_id,
 )
+from tenfold.node.engines.stream.partition_gaps import gaps_of
 from tenfold.proto.gen.stream_pb2 import StreamOp, StreamQuery
 
 COMMAND_BYTES = 2 * 1024 * 1024
@@ -129,14 +130,14 @@ async def check_ordering_number(client: StreamClient, stream: Stream, sequence_n
     It is valid if the stream has issued it, or if it is lower than every number that the stream can issue. Nothing else
     is needed for the order, because a shard's numbers always increase.
     """
-    if int(sequence_number) < int(stream.sequence_number(0, BEFORE_FIRST_OFFSET)):
+    if int(sequence_number) < int(stream.sequence_number(0, BEFORE_FIRST_POSITION)):
         return
     for partition in range(stream.shard_count):
-        if (offset := stream.offset_of(partition, sequence_number)) is not None:
+        if (position := stream.position_of(partition, sequence_number)) is not None:
             bounds = await client.query_partition(
                 StreamQuery(topic=stream.name, partition=partition, offset=BEYOND_END)
             )
-            if offset < bounds.end:
+            if position < gaps_of(bounds.gaps).from_dense(bounds.end):  # Even a lost number is lower than the next.
                 return
     raise invalid_argument(f"SequenceNumberForOrdering {sequence_number} did not come from the stream {stream.name}.")
 
@@ -163,10 +164,10 @@ async def run_appends(client: StreamClient, stream: Stream, appends: Sequence[Ap
                     continue
                 if result.error:
                     raise stream_not_found(stream.name)  # It was deleted after the lookup.
-                for offset, position in enumerate(append.positions, result.offset):
+                for shard_position, position in enumerate(append.positions, result.offset + result.skipped):
                     entries[position] = {
                         "ShardId": format_shard_id(append.op.partition),
-                        "SequenceNumber": stream.sequence_number(append.op.partition, offset),
+                        "SequenceNumber": stream.sequence_number(append.op.partition, shard_position),
                     }
 
     overload_message = ""

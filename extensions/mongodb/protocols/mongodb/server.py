@@ -17,6 +17,7 @@ from tenfold.cluster.access.grants import Right
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.protocols import ProtocolSettings
+from tenfold.extensions.mongodb.engine.cluster_time import OperationTime
 from tenfold.extensions.mongodb.engine.cursors import Cursors, is_change_stream, time_limit_exceeded
 from tenfold.extensions.mongodb.engine.language.errors import ErrorCode, MongoError
 from tenfold.extensions.mongodb.engine.language.values import Document
@@ -209,17 +210,18 @@ class Connection(StreamConnection):
         activity = self._server.activity
         activity.requests += 1
         activity.received_bytes += size
-        reply = await self._reply_to(opcode, header, payload)
+        operation_time = OperationTime()
+        reply = await self._reply_to(opcode, header, payload, operation_time) | operation_time.reply_fields()
         if wire.expects_reply(opcode, payload) and not self.writer.is_closing():
             encoded = wire.encode_reply(opcode, request_id, reply)
             activity.sent_bytes += len(encoded)
             self.writer.write(encoded)
         return not self.writer.is_closing()
 
-    async def _reply_to(self, opcode: int, header: bytes, payload: bytes) -> Document:
+    async def _reply_to(self, opcode: int, header: bytes, payload: bytes, operation_time: OperationTime) -> Document:
         """Parse and run a message, and return its reply, which may be an error reply. Raises Dropped."""
         try:
-            reply = await self._respond(wire.parse_request(opcode, header, payload))
+            reply = await self._respond(wire.parse_request(opcode, header, payload), operation_time)
             return reply | {"ok": 1.0}
         except MongoError as error:
             return errors.error_reply(error)
@@ -229,11 +231,10 @@ class Connection(StreamConnection):
             log.error("command failed", exc_info=error)
             return errors.error_reply(MongoError(ErrorCode.INTERNAL_ERROR, f"{type(error).__name__}; see node.log"))
 
-    async def _respond(self, request: wire.Request) -> Document:
+    async def _respond(self, request: wire.Request, operation_time: OperationTime) -> Document:
         """Return the reply without `ok`. Until the login is complete, only handshake and login commands are allowed."""
-        command = Command(
-            request, self._login.credential, self._server.router, self._server.cursors, self._server.activity
-        )
+        router = self._server.router.timed_by(operation_time)
+        command = Command(request, self._login.credential, router, self._server.cursors, self._server.activity)
         if command.name in HELLO_COMMANDS:
             return hello(command, self._number)
         if command.name in HANDSHAKE_COMMANDS:

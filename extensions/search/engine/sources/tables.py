@@ -85,7 +85,7 @@ class TableSource(Source):
         """Read the keys that changed from the stream, and return the current state of those items.
 
         The second result is the next position. Raises TenfoldError with COMPACTED if the table no longer has the stream
-        that `position` names.
+        or the records that `position` names.
         """
         schema = await self._read_schema()
         stream = position["stream"]
@@ -96,6 +96,8 @@ class TableSource(Source):
         next_position = dict(position)
         reads = (self._read_stream(shard, stream, position[str(shard)]) for shard in self._items.shards)
         for shard, page in zip(self._items.shards, await asyncio.gather(*reads), strict=True):
+            if page.is_lost:
+                raise TenfoldError(Code.COMPACTED, "a recovery has lost changes of the table that were already indexed")
             distinct_keys = dict.fromkeys(record.keys for record in page.changes)
             changes += await asyncio.gather(*(self._read_item(schema, json.loads(key)) for key in distinct_keys))
             if page.changes:
