@@ -11,7 +11,16 @@ from contextlib import contextmanager
 import pytest
 
 from tenfold import SyncLocalCluster
-from tests.extensions.whole_product.position_kinds import CONTINUES, KINDS, UNNAMED, Clients, error_name
+from tests.extensions.whole_product.position_kinds import (
+    CONTINUES,
+    KINDS,
+    UNNAMED,
+    Clients,
+    KinesisIterator,
+    KinesisSequenceNumber,
+    MongoDbResumeToken,
+    error_name,
+)
 from tests.process.command import REPOSITORY, TENFOLD
 
 pytestmark = pytest.mark.long
@@ -116,6 +125,20 @@ def test_reset(cluster):
         cluster.reset()
         refill(kinds)
         check(positions, "reset")
+
+
+def test_snapshot(cluster):
+    """The explorer restores a snapshot into the running cluster, which rewinds its topics and MongoDB's documents."""
+    kinds = [KinesisIterator(), KinesisSequenceNumber(), MongoDbResumeToken()]
+    with connected(kinds, cluster):
+        earlier = fill(kinds)
+        snapshot = cluster.snapshot()
+        later = write_and_read_lost_items(kinds)
+        cluster.restore(snapshot)
+        for kind in kinds:
+            kind.write(NEW)
+        check(later, "restored")
+        check({kind: earlier[kind] for kind in kinds[:2]}, "shared")
 
 
 def test_restore(cluster, tmp_path):

@@ -238,19 +238,21 @@ class CursorHandlers:
         size = parse_integer("size", body.get("size", DEFAULT_SIZE))
         start = scan["ranked"]
         hits: list[JsonObject] = []
-        while True:  # an empty page would end the scroll, so pages whose documents have all been deleted are skipped
+        while True:  # Clients take a short page for the last, so later documents replace the deleted ones.
             entries = ranking[start : start + size]
-            start += size
             condition = restrict_query(
                 body.get("post_filter", {"match_all": {}}), _query_for_ranking(entries, len(indexes))
             )
             response, _ = await self._coordinator.scan(indexes, body | {"post_filter": condition}, options, scan)
             fetched = {(hit["_index"], hit["_id"]): hit for hit in response["hits"]["hits"]}
             for index_name, document_id, rank in entries:
+                if len(hits) == size:
+                    break
+                start += 1
                 if hit := fetched.get((index_name, document_id)):
                     unranked = {key: value for key, value in hit.items() if key != "sort"}
                     hits.append(unranked | {"sort" if isinstance(rank, list) else "_score": rank})
-            if hits or start >= len(ranking) or response["_shards"]["failed"] or response["timed_out"]:
+            if len(hits) == size or start >= len(ranking) or response["_shards"]["failed"] or response["timed_out"]:
                 break
         is_by_score = ranking and not isinstance(ranking[0].rank, list)
         max_score = ranking[0].rank if is_by_score else response["hits"].get("max_score")

@@ -6,6 +6,7 @@ import pytest
 
 from tenfold.cluster.errors import TenfoldError
 from tenfold.extensions.items.client import Items
+from tenfold.extensions.items.engine.tables import RETENTION_MS
 from tests.extensions.aws.protocols.aws_examples import KEY, PROVISIONED, STREAM, TABLE_ARN, index, table
 from tests.extensions.aws.protocols.aws_world import Endpoint, definitions, key_schema, strings
 
@@ -256,6 +257,37 @@ async def test_a_new_stream_has_its_own_view_and_is_listed_before_the_old_one(db
     assert description["StreamSpecification"]["StreamViewType"] == "OLD_IMAGE"
     listed = [stream["StreamArn"] for stream in (await db.call("ListStreams", **SHOP))["Streams"]]
     assert listed == [description["LatestStreamArn"], old]
+
+
+async def test_the_stream_of_a_deleted_table_is_disabled_and_readable_for_a_day(db, monkeypatch):
+    monkeypatch.setattr("tenfold.extensions.items.client.SCHEMA_CACHE_S", 0)
+    monkeypatch.setattr("tenfold.extensions.items.engine.dropped_tables.PAGE_DESCRIPTIONS", 1)
+    stream = {"StreamArn": (await describe(db))["LatestStreamArn"]}
+    for partition in "abc":
+        await db.call("PutItem", **SHOP, Item=strings(p=partition, c="1"))
+    await db.call("DeleteTable", **SHOP)
+    successor = (await db.call("CreateTable", **table("shop", {}, **ON_DEMAND, **STREAM)))["TableDescription"]
+    await db.call("PutItem", **SHOP, Item=strings(p="d", c="1"))
+    await db.call("DeleteTable", **SHOP)
+
+    for selection in (SHOP, {}):
+        listed = [entry["StreamArn"] for entry in (await db.call("ListStreams", **selection))["Streams"]]
+        assert listed == [successor["LatestStreamArn"], stream["StreamArn"]]
+    description = (await db.call("DescribeStream", **stream))["StreamDescription"]
+    partitions = []
+    for shard in description["Shards"]:
+        page = await db.call("GetShardIterator", **stream, ShardId=shard["ShardId"], ShardIteratorType="TRIM_HORIZON")
+        iterator = page["ShardIterator"]
+        while iterator:
+            page = await db.call("GetRecords", ShardIterator=iterator)
+            partitions += [record["dynamodb"]["Keys"]["p"]["S"] for record in page["Records"]]
+            iterator = page.get("NextShardIterator")
+    assert (description["StreamStatus"], sorted(partitions)) == ("DISABLED", ["a", "b", "c"])
+
+    for world in db.shards.worlds.values():
+        world.now_ms += RETENTION_MS + 1
+    assert "ResourceNotFoundException" in await db.refusal("DescribeStream", **stream)
+    assert (await db.call("ListStreams"))["Streams"] == []
 
 
 async def test_a_condition_may_be_nested_as_deeply_as_boto3_builds_it(db):

@@ -1,6 +1,8 @@
 """Tests of the Elasticsearch API on an index with several shards: results, response formats and partial failures."""
 
 import asyncio
+import base64
+import json
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -79,16 +81,37 @@ async def test_a_scroll_does_not_advance_without_all_of_its_shards(world):
     assert ids(second) == [2, 3]
 
 
-async def test_a_scroll_loses_no_tied_hit_when_one_of_its_indexes_is_replaced(tmp_path):
+async def test_a_scroll_fails_when_one_of_its_indexes_is_replaced(tmp_path):
     world = ElasticWorld(tmp_path)
-    for number, name in enumerate(("a", "bb", "ccc")):  # one per shard, so the documents have the same `born`
+    for number, name in enumerate(("a", "bb", "ccc")):
         await world("PUT", f"/{name}/_doc/{number}", {"n": 0}, refresh="true")
     _, response = await world("POST", "/a,bb,ccc/_search", {"size": 2, "sort": ["n"]}, scroll="1m")
     assert ids(response) == [0, 1]
     await world("DELETE", "/a")
     await world("PUT", "/a")
-    _, response = await world("POST", "/_search/scroll", {"scroll_id": response["_scroll_id"], "scroll": "1m"})
-    assert ids(response) == [2]
+    status, response = await world("POST", "/_search/scroll", {"scroll_id": response["_scroll_id"], "scroll": "1m"})
+    assert (status, response["error"]["type"]) == (404, "search_context_missing_exception")
+
+
+async def test_a_scroll_of_an_earlier_release_continues(world):
+    _, first = await world("POST", "/lines/_search", {"size": 2, "sort": "n"}, scroll="-1")
+    scan = json.loads(base64.urlsafe_b64decode(first["_scroll_id"]))
+    del scan["cluster"]
+    released_id = base64.urlsafe_b64encode(json.dumps(scan).encode()).decode()
+    assert ids((await world("POST", "/_search/scroll", {"scroll_id": released_id}))[1]) == [2, 3]
+
+
+async def test_a_sorted_scroll_keeps_its_order_and_full_pages_while_its_reader_changes_the_sort_field(world):
+    _, page = await world("POST", "/lines/_search", {"size": 6, "sort": "n"}, scroll="1m")
+    await world("DELETE", "/lines/_doc/7", refresh="true")
+    await world("PUT", "/lines/_doc/39", {"n": -1}, refresh="true")
+    pages = []
+    while (hits := page["hits"]["hits"]) and len(pages) < 10:
+        pages.append([hit["sort"][0] for hit in hits])
+        await world("PUT", f"/lines/_doc/{hits[0]['_id']}", {"n": 100 + len(pages)}, refresh="true")
+        _, page = await world("POST", "/_search/scroll", {"scroll_id": page["_scroll_id"], "scroll": "1m"})
+    expected = [number for number in range(40) if number != 7]
+    assert pages == [expected[start : start + 6] for start in range(0, 39, 6)]
 
 
 async def test_paging_a_point_in_time_loses_no_hit_with_equal_sort_values(world):
