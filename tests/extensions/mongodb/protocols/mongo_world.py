@@ -16,6 +16,10 @@ from tests.node.engines.database.store_world import Shards
 TIMEOUT_S = 60
 
 
+def without_times(reply):
+    return {name: value for name, value in reply.items() if name not in ("operationTime", "$clusterTime")}
+
+
 class MongoWorld:
     """Two nodes that share two shards. Use it as a context manager."""
 

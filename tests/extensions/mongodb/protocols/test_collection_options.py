@@ -136,13 +136,17 @@ def test_sizes_and_listings_take_several_steps(database, monkeypatch):
     for name in "abc":
         database[name].insert_many({"_id": n, "tags": [1, 2]} for n in range(6))
     database.c.create_index("tags")
-    at_once = database.command("dbStats"), database.command("collStats", "c"), database.list_collections().to_list()
+    at_once = (
+        without_times(database.command("dbStats")),
+        without_times(database.command("collStats", "c")),
+        database.list_collections().to_list(),
+    )
     assert (at_once[0]["objects"], at_once[0]["dataSize"]) == (18, 18 * len(bson.encode(database.c.find_one())))
     monkeypatch.setattr(sizes, "STEP_ROWS", 3)
     monkeypatch.setattr(requests, "DESCRIBED_BYTES_MAX", 1)
     assert (
-        database.command("dbStats"),
-        database.command("collStats", "c"),
+        without_times(database.command("dbStats")),
+        without_times(database.command("collStats", "c")),
         database.list_collections().to_list(),
     ) == at_once
 

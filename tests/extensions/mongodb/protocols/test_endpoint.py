@@ -23,19 +23,22 @@ from tenfold.extensions.mongodb.engine.language import work_limit
 from tenfold.extensions.mongodb.engine.language.errors import MongoError
 from tenfold.extensions.mongodb.protocols.mongodb import wire
 from tenfold.proto.gen.mongodb_pb2 import MongoOp
-from tests.extensions.mongodb.protocols.mongo_world import TIMEOUT_S, MongoWorld
+from tests.extensions.mongodb.protocols.mongo_world import TIMEOUT_S, MongoWorld, without_times
 from tests.extensions.mongodb.protocols.stored_rows import count_rows, maintain
 from tests.extensions.mongodb.protocols.written import aggregate, index
 
 
 def send(world, node, command, further_sections=b""):
-    """Run a command on a new connection without a driver, which would choose sessions and retries by itself."""
+    """Run a command on a new connection without a driver, which would choose sessions and retries by itself.
+
+    The result lacks the times, which differ in every reply.
+    """
     body = bytes(5) + bson.encode(command | {"$db": "test"}) + further_sections
     with socket.create_connection(("127.0.0.1", world.ports[node]), TIMEOUT_S) as connection:
         connection.sendall(wire.HEADER.pack(16 + len(body), 1, 0, wire.OP_MSG) + body)
         with connection.makefile("rb") as replies:
             (size,) = struct.unpack("<i", replies.read(4))
-            return bson.decode(replies.read(size - 4)[17:])
+            return without_times(bson.decode(replies.read(size - 4)[17:]))
 
 
 def retryable(command, txn_number=1):
