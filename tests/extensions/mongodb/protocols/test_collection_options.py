@@ -18,7 +18,7 @@ from tenfold.extensions.mongodb.protocols.mongodb import defaults
 from tenfold.extensions.mongodb.protocols.mongodb.command import Command
 from tenfold.extensions.mongodb.protocols.mongodb.wire import Request
 from tenfold.proto.gen.mongodb_pb2 import MongoOp
-from tests.extensions.mongodb.protocols.mongo_world import TIMEOUT_S
+from tests.extensions.mongodb.protocols.mongo_world import TIMEOUT_S, without_times
 from tests.extensions.mongodb.protocols.stored_rows import count_rows, maintain
 from tests.extensions.mongodb.protocols.written import aggregate, find, index, insert, modify, update
 from tests.extensions.mongodb.protocols.written_options import AT_DEFAULTS, IGNORE_CASE, POSITIVE, alter, create, rename
@@ -42,16 +42,16 @@ def name_in_shard(world, *, is_same):
 
 
 def before_op(world, monkeypatch, kind, action):
-    """Run `action` in a thread before the first operation of a kind."""
-    real_run = world.router.run_atomically
+    """Run `action` in a thread before the first operation of a kind, even one of a running command."""
+    real_run = type(world.router).run_atomically
     pending = [action]
 
-    async def run_after_action(ops, shard=0):
+    async def run_after_action(router, ops, shard=0):
         if ops[0][1].kind == kind and pending:
             await asyncio.to_thread(pending.pop())
-        return await real_run(ops, shard)
+        return await real_run(router, ops, shard)
 
-    monkeypatch.setattr(world.router, "run_atomically", run_after_action)
+    monkeypatch.setattr(type(world.router), "run_atomically", run_after_action)
 
 
 # -- options at their defaults -----------------------------------------------------------------------------------------
