@@ -71,22 +71,30 @@ class S3Client:
         return send
 
     def _sign(self, method: str, path: str, body_hash: str) -> dict[str, str]:
-        """Return the headers of a request, with its signature."""
-        now = datetime.now(UTC)
-        timestamp, scope = now.strftime(TIMESTAMP_FORMAT), f"{now:%Y%m%d}/{REGION}/s3/aws4_request"
-        host = urlsplit(self._endpoint.url).netloc
-        headers = {"host": host, "x-amz-content-sha256": body_hash, "x-amz-date": timestamp}
-        names = ";".join(headers)
-        signature = sign_request(
-            self._endpoint.secret,
-            timestamp=timestamp,
-            scope=scope,
-            method=method,
-            path=path,
-            query=(),
-            headers=headers,
-            signed_headers=names,
-            payload_hash=body_hash,
-        )
-        fields = f"Credential={self._endpoint.user}/{scope}, SignedHeaders={names}, Signature={signature}"
-        return headers | {"authorization": f"{ALGORITHM} {fields}"}
+        url, user, secret = self._endpoint
+        return signed_headers(user, secret, "s3", method, urlsplit(url).netloc, path, body_hash)
+
+
+def signed_headers(
+    user: str, secret: str, service: str, method: str, host: str, path: str, body_hash: str, target: str = ""
+) -> dict[str, str]:
+    """Return the headers of a request to an AWS service, with its signature. The JSON protocols need `target`."""
+    now = datetime.now(UTC)
+    timestamp, scope = now.strftime(TIMESTAMP_FORMAT), f"{now:%Y%m%d}/{REGION}/{service}/aws4_request"
+    headers = {"host": host, "x-amz-content-sha256": body_hash, "x-amz-date": timestamp}
+    if target:
+        headers["x-amz-target"] = target
+    names = ";".join(headers)
+    signature = sign_request(
+        secret,
+        timestamp=timestamp,
+        scope=scope,
+        method=method,
+        path=path,
+        query=(),
+        headers=headers,
+        signed_headers=names,
+        payload_hash=body_hash,
+    )
+    fields = f"Credential={user}/{scope}, SignedHeaders={names}, Signature={signature}"
+    return headers | {"authorization": f"{ALGORITHM} {fields}"}

@@ -10,6 +10,7 @@ COMMAND_LINES = (
     "lock --callers 2 --seconds 0.2 --rounds 1",
     "move --quick",
     "overhead --seconds 1",
+    "overload --seconds 1",
     "paired --only start-up,first-requests,boto3,writes,failover --rounds 1 --seconds 0.2",
     "paired --only search-friends --rounds 1",
     "redis-writes --seconds 0.2",
