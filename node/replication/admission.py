@@ -124,6 +124,8 @@ class Flow:
             self.waiting.pop(request, None)
             self._abandon()
             raise
+        finally:
+            request.seated = None  # Its exception refers to this frame, and a cycle would wait for the collector.
 
     def _fill_seats(self) -> None:
         """Give the free seats to waiting requests."""
