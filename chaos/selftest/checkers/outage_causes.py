@@ -19,7 +19,7 @@ from tenfold.chaos.selftest.checkers.excuses import SECOND_NS
 from tenfold.chaos.selftest.checkers.fault_reach import FaultReach
 from tenfold.chaos.selftest.checkers.leaders import Interval, clip_intervals, covered_ms, was_starved
 from tenfold.chaos.selftest.checkers.node_health import NodeHealth
-from tenfold.chaos.selftest.checkers.outage_evidence import REPLACED, Obstacle, OutageEvidence, overlap_ns
+from tenfold.chaos.selftest.checkers.outage_evidence import HELD_BACK, REPLACED, Obstacle, OutageEvidence, overlap_ns
 from tenfold.chaos.selftest.checkers.outages import LONG_OUTAGE_MS, SHORT_OUTAGE_MS, Stall, find_stalls
 from tenfold.chaos.selftest.history import History
 from tenfold.cluster.formats.counts import join_names
@@ -211,6 +211,8 @@ def _describe(cause: OutageCause, shards: str, length: str, obstacles: Sequence[
     if cause is OutageCause.NO_MAJORITY:
         return f"{shards} had no majority for {length}, because {_describe_states(obstacles)}"
     if cause is OutageCause.CLIENTS_CUT_OFF:
+        if HELD_BACK in _states(obstacles).values():
+            return f"clients could not reach {shards} for {length}, because the next fault needed idle shards"
         nodes = join_names(list(_states(obstacles)))
         return f"clients could not reach {shards} for {length}, because they were cut off from {nodes}"
     successors = _in_order({obstacle.successor for obstacle in obstacles} - {""})

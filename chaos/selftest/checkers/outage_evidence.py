@@ -44,6 +44,7 @@ RESTARTING = "restarting"
 CUT_OFF = "cut off"
 REPLACED = "replaced as leader"
 UNREACHABLE = "unreachable"
+HELD_BACK = "kept idle"
 
 BROKEN_LINKS = "broken-links"
 """The event of `CLUSTER` with which `chaos watch` records the `links` that the nodes report as broken from now on."""
@@ -79,6 +80,8 @@ class _Stretch(NamedTuple):
     lost_peers: Mapping[str, set[str]]
     unreachable: frozenset[str]
     """The nodes that the clients cannot reach."""
+    is_held: bool
+    """Whether the experiment holds its clients back, so that a fault finds the shards idle."""
 
 
 class OutageEvidence:
@@ -196,7 +199,8 @@ class OutageEvidence:
     ) -> Iterator[Obstacle]:
         voters = {voter for voters in voter_sets for voter in voters}
         if voters <= stretch.unreachable:
-            yield Obstacle(shard, OutageCause.CLIENTS_CUT_OFF, stretch.interval, dict.fromkeys(voters, UNREACHABLE))
+            states = dict.fromkeys(voters, HELD_BACK if stretch.is_held else UNREACHABLE)
+            yield Obstacle(shard, OutageCause.CLIENTS_CUT_OFF, stretch.interval, states)
             return
         for leadership, _, term in self._terms(shard):
             if leadership.node in stretch.unreachable - health.troubles.keys() and overlap_ns(term, stretch.interval):
@@ -234,17 +238,18 @@ def _split_at_faults(history: History, nodes: set[str]) -> Iterator[_Stretch]:
         times_ns |= {later.time_ns for earlier, later in pairwise(observations) if earlier.sets != later.sets}
     for interval in map(Interval._make, pairwise(sorted(times_ns))):
         active = [fault for fault, in_force in faults if overlap_ns(in_force, interval)]
-        if not active:
+        is_held = any(overlap_ns(hold, interval) for hold in holds)
+        if not active and not is_held:
             continue
         unreachable = {
             fault.target for fault in active if fault.step.effects & Effect.CUTS_CLIENTS and not fault.client_zones
         }
-        if any(overlap_ns(hold, interval) for hold in holds):
+        if is_held:
             unreachable = nodes
         failures = {
             node: state for fault in active if (state := _state_during(fault)) for node in fault.target.split(", ")
         }
-        yield _Stretch(interval, failures, _find_lost_peers(active, nodes, failures), frozenset(unreachable))
+        yield _Stretch(interval, failures, _find_lost_peers(active, nodes, failures), frozenset(unreachable), is_held)
 
 
 def _read_broken_links(history: History) -> Iterator[tuple[FaultPeriod, Interval]]:
@@ -259,7 +264,9 @@ def _read_broken_links(history: History) -> Iterator[tuple[FaultPeriod, Interval
 
 
 def _in_force(fault: FaultPeriod, end_ns: int) -> Interval:
-    """A node that has lost its files does not vote until it has caught up."""
+    """Some faults first hold the clients back. A node that has lost its files does not vote until it has caught up."""
+    if fault.step.needs_idle_shards:
+        return Interval(fault.injected_ns or fault.end_ns, fault.end_ns)
     has_lost_files = fault.step.effects & Effect.DAMAGES_FILES and fault.step.undo_step
     return Interval(fault.start_ns, (fault.recovered_ns or end_ns) if has_lost_files else fault.end_ns)
 

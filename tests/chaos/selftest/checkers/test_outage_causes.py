@@ -140,6 +140,13 @@ def test_a_request_without_a_shard_is_explained_only_if_it_ends_with_the_electio
     assert causes([wait(2, end_s, shard=None)], fault("kill", "n1", 2, 18), events) == [expected]
 
 
+def test_clients_that_the_experiment_holds_back_do_not_wait_for_a_disk():
+    faults = fault("stalled-disk", "n1", 2, 18)
+    faults[1].time = ns(4)  # The disk hangs only from then on.
+    (outage,) = explain_outages(history([wait(2.4, 3.7)], faults))
+    assert outage.description == "clients could not reach shard 1 for 1.3 s, because the next fault needed idle shards"
+
+
 def test_the_voters_are_those_of_the_time():
     moved = Event(0, ns(1), CLUSTER, "ok", "voters", shard=1, voters=[["n1", "n4", "n5"]])
     assert causes([wait(2, 9)], fault("kill", "n2 n3", 2, 9), [moved]) == [("unexplained", [1], [])]
