@@ -37,7 +37,12 @@ func main() {
 	Expect(expected, consume(input, count))
 	Expect(expected, consume(output, count))
 	Expect(count, copied.Load())
-	lags := Must(admin.Lag(ctx, "franz-copier"))
+	// kadm does not retry if it picks a dead broker, which the metadata lists for 9 s, as in Kafka.
+	lags, err := admin.Lag(ctx, "franz-copier")
+	for err != nil && strings.Contains(err.Error(), "unable to dial") {
+		lags, err = admin.Lag(ctx, "franz-copier")
+	}
+	Check(err)
 	Check(lags.Error())
 	Expect(0, lags["franz-copier"].Lag.Total())
 	Done()
