@@ -61,6 +61,7 @@ def test_a_client_that_is_stuck_does_not_improve_the_latency(run):
     assert during == [8010, 1]  # Of 26 requests, 25 took 1 ms in both.
 
 
+@pytest.mark.long
 def test_the_page_and_the_table_have_the_settings_and_the_same_axes(run, tmp_path):
     run("kill --zones a,b,c --zone-rtt a:b=2ms --replicas 5,3 --repeat 2")
     page = (tmp_path / "out/comparison.html").read_text()
@@ -74,12 +75,14 @@ def test_the_page_and_the_table_have_the_settings_and_the_same_axes(run, tmp_pat
     assert all((tmp_path / "out" / link).exists() for link in re.findall(r'<a href="(.*?)"', page))
 
 
+@pytest.mark.long
 def test_the_time_left_includes_the_later_runs(run):
     run("kill --replicas 3,5 --repeat 1 --duration 30s")
     (left_s,) = re.findall(r"run 1 of 2, replicas 3: preparing .* about (\d+) s left", run.err)
     assert int(left_s) >= 2 * starting_phase(run.options[0]).remaining_s
 
 
+@pytest.mark.long
 def test_the_worst_run_gives_the_exit_code_and_every_run_is_in_the_junit_file(run, tmp_path):
     def lose_once(options):
         return {"outage_s": 1, "loses_write": (options.nodes, options.seed) == (3, 1)}
@@ -102,6 +105,7 @@ def test_a_cluster_that_never_healed_gives_its_exit_code(run):
     ("error", "loses_write", "code"),
     [(asyncio.CancelledError(), False, 2), (asyncio.CancelledError(), True, 1), (KeyError(), False, 4)],
 )
+@pytest.mark.long
 def test_an_early_end_reports_the_finished_runs_and_is_never_ok(run, error, loses_write, code):
     def end_in_third_run(options):
         return {"outage_s": 1, **({"error": error, "loses_write": loses_write} if options.seed == 2 else {})}

@@ -208,6 +208,7 @@ def test_options_that_a_report_repeats_give_no_headline(keep, diff):
     assert "Nothing can be compared" in text and "exceeds the noise" not in text
 
 
+@pytest.mark.long
 def test_two_repeated_experiments_are_compared_like_variants(diff, tmp_path):
     for replicas, outage_s in ((3, 8), (5, 0.3)):
         for seed in (1, 2):
@@ -221,6 +222,7 @@ def test_two_repeated_experiments_are_compared_like_variants(diff, tmp_path):
     assert f"name one of them: {a}, {b}" in diff(tmp_path / "both", b, exit_code=Exit.USAGE)
 
 
+@pytest.mark.long
 def test_what_is_no_experiment_is_not_compared_with_one(keep, diff, tmp_path):
     record(Options(), tmp_path / "a", outage_s=1)
     assert "is not a run of `chaos run`" in diff(keep("x"), tmp_path / "a", exit_code=Exit.USAGE)
