@@ -38,11 +38,10 @@ func main() {
 	Expect(expected, consume(output, count))
 	Expect(count, copied.Load())
 	// kadm does not retry if it picks a dead broker, which the metadata lists for 9 s, as in Kafka.
-	lags, err := admin.Lag(ctx, "franz-copier")
-	for err != nil && strings.Contains(err.Error(), "unable to dial") {
-		lags, err = admin.Lag(ctx, "franz-copier")
+	for len(Must(admin.BrokerMetadata(ctx)).Brokers) > 2 {
+		time.Sleep(100 * time.Millisecond)
 	}
-	Check(err)
+	lags := Must(admin.Lag(ctx, "franz-copier"))
 	Check(lags.Error())
 	Expect(0, lags["franz-copier"].Lag.Total())
 	Done()

@@ -4,6 +4,7 @@ package main
 import (
 	"os"
 	"strings"
+	"time"
 
 	"github.com/IBM/sarama"
 	. "quickstart"
@@ -19,14 +20,14 @@ func main() {
 	retention := "60000"
 	detail := sarama.TopicDetail{NumPartitions: 1, ReplicationFactor: 1, ConfigEntries: map[string]*string{"retention.ms": &retention}}
 	Check(Must(sarama.NewClusterAdmin(brokers, config)).CreateTopic(topic, &detail, false))
-	round(brokers, config, 1)
+	round(brokers, config, 1, 3)
 	AwaitKill()
-	round(brokers, config, 2)
+	round(brokers, config, 2, 2)
 	Done()
 }
 
 // round has a client of its own, because the admin client does not reopen a connection that has broken.
-func round(brokers []string, config *sarama.Config, number int64) {
+func round(brokers []string, config *sarama.Config, number int64, liveBrokers int) {
 	client := Must(sarama.NewClient(brokers, config))
 	admin := Must(sarama.NewClusterAdminFromClient(client))
 	message := sarama.ProducerMessage{Topic: topic, Value: sarama.StringEncoder("order")}
@@ -44,6 +45,10 @@ func round(brokers []string, config *sarama.Config, number int64) {
 	committed := Must(admin.ListConsumerGroupOffsets(group, map[string][]int32{topic: {0}}))
 	Expect(number, committed.GetBlock(topic, 0).Offset)
 
+	// The admin client does not retry if it picks a dead broker, which the metadata lists for 9 s, as in Kafka.
+	for client.RefreshMetadata() != nil || len(client.Brokers()) > liveBrokers {
+		time.Sleep(100 * time.Millisecond)
+	}
 	// ListTopics describes the configs of every topic, and keeps those that are not at their defaults.
 	configs := Must(admin.ListTopics())[topic].ConfigEntries
 	Expect(1, len(configs))
