@@ -129,9 +129,9 @@ def test_background_work_is_required_only_by_its_name(check):
     assert [check("--require", name, probes=staged)[0] for name in ("all", "kv-swept")] == [0, 2]
 
 
-def test_the_guide_lists_each_guarantee_that_require_all_leaves_out():
-    guide = (Path(__file__).parents[3] / "docs/guides/chaos.md").read_text(encoding="utf-8")
-    table = guide.partition("| not included in `all`")[2].partition("\n\n")[0]
+def test_the_manual_lists_each_guarantee_that_require_all_leaves_out():
+    page = (Path(__file__).parents[3] / "docs/reference/chaos-run.md").read_text(encoding="utf-8")
+    table = page.partition("| not included in `all`")[2].partition("\n\n")[0]
     left_out = [name for name, guarantee in guarantees_of(HEADINGS_BY_WORKLOAD).items() if not guarantee.is_in_all]
     for name in left_out:
         assert f"`{name}`" in table or f"`SERVICE-{name.partition('-')[2]}`" in table, name
