@@ -27,7 +27,7 @@ OUTAGE_TIMEOUTS = 6
 EXTENSIONS_OUTAGE_S = 10.0
 """Long enough for Postgres to fail over too."""
 CALM_S = 1.5
-"""How long the whole cluster serves before each loss, so that its usual latency is measured."""
+"""How long the whole cluster serves before each loss and after the last, so that its usual latency is measured."""
 
 
 class ZoneOutages(FaultRounds):
@@ -48,10 +48,14 @@ class ZoneOutages(FaultRounds):
                     return
                 await self._prepare(zone)
                 await lose_zone(zone, nodes)
+        await self._wait_for_leaders()  # Otherwise a run would count fewer elections if the last zone is preferred.
 
     async def _prepare(self, zone: str) -> None:
         if self.zone_holders is not None:
             await self.zone_holders.place_holder(zone)
+        await self._wait_for_leaders()
+
+    async def _wait_for_leaders(self) -> None:
         with suppress(TenfoldError):  # The report says where the leaders really were.
             await self._cluster.wait_for_preferred_leaders()
         await asyncio.sleep(CALM_S)
