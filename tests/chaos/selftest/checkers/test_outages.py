@@ -37,6 +37,14 @@ def test_an_outage_lasts_while_requests_wait_for_an_answer(calls, longest_ms):
     assert round(outage.longest_s * 1000) == longest_ms
 
 
+@pytest.mark.parametrize(("error", "longest_ms"), [(None, 20), ("DEADLINE_EXCEEDED", 780)])
+def test_a_renewal_that_its_client_has_dropped_begins_no_wait(error, longest_ms):
+    history = history_with_a_kill([(110, 130), (120, 131, "info"), (900, 910)])
+    history.operations[1].f, history.operations[1].error = "renew", error
+    (outage,) = find_outages(history)
+    assert round(outage.longest_s * 1000) == longest_ms
+
+
 def test_every_output_has_the_same_longest_outage(tmp_path):
     history = history_with_a_kill([(0, 10), (110, 900)])
     check = check_history(history, tmp_path)
