@@ -18,7 +18,13 @@ from tenfold.chaos.base.comparison import Preference, Scale
 from tenfold.chaos.base.report.markup import format_duration
 from tenfold.chaos.selftest.checkers.confidence import was_abandoned
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
-from tenfold.chaos.selftest.checkers.outages import GIVEN_UP, completed_requests, waits_on_purpose, was_answered
+from tenfold.chaos.selftest.checkers.outages import (
+    GIVEN_UP,
+    completed_requests,
+    waits_on_purpose,
+    was_answered,
+    was_dropped,
+)
 from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.checkers.stability import CAMPAIGN, LED
 from tenfold.chaos.selftest.history import History, Operation
@@ -85,7 +91,7 @@ def measure(history: History, check: CheckResult) -> dict[str, float]:
         "acknowledged_lost": result.acknowledged_lost if result.acknowledged > result.acknowledged_unverified else None,
         "max_unavailable_ms": None if history.program else result.max_unavailable_ms,
         "failed": sum(map(_has_failed, history.operations)),
-        "unknown": sum(request.type == "info" and not was_abandoned(request) for request in history.operations),
+        "unknown": sum(map(_is_unknown, history.operations)),
         **_measure_latencies(history, check),
         "elections": _count_elections(history),
         "lock_wait_ms": max(lock_waits_ms, default=None),
@@ -98,6 +104,11 @@ def measure(history: History, check: CheckResult) -> dict[str, float]:
 def main_faults(history: History, check: CheckResult) -> Sequence[FaultPeriod]:
     """Leave out the faults of clients, unless there are no others, or the clients are what a workload file tests."""
     return check.faults if history.program else of_nodes(check.faults) or check.faults
+
+
+def _is_unknown(request: Operation) -> bool:
+    """Return False for a request that its client has ended on purpose."""
+    return request.type == "info" and not (was_abandoned(request) or was_dropped(request))
 
 
 def _has_failed(request: Operation) -> bool:

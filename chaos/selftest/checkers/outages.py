@@ -132,11 +132,11 @@ def _timed_requests(history: History) -> list[Operation]:
     return [
         structs.replace(request, invoked_ns=request.done_ns) if waits_on_purpose(request) else request
         for request in completed_requests(history)
-        if request.error not in GIVEN_UP and not was_abandoned(request) and not _was_cancelled(request)
+        if request.error not in GIVEN_UP and not was_abandoned(request) and not was_dropped(request)
     ]
 
 
-def _was_cancelled(request: Operation) -> bool:
+def was_dropped(request: Operation) -> bool:
     """Return whether the lock client dropped a renewal, as it does when another copy of it has been answered."""
     return (request.f, request.type, request.error) == ("renew", "info", None)
 
