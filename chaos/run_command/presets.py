@@ -194,7 +194,7 @@ CLUSTER_PRESETS = (
         --workload is given, `lock` runs too, with a holder in the lost zone. Unless --duration is, there is one round.
         """,
         defaults=(("faults", "zone"), ("nodes", 6), ("zones", "a,b,c")),
-        hidden_options="faults fencing",
+        hidden_options="faults",
     ),
     Preset(
         "replicas",
