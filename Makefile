@@ -30,7 +30,7 @@ export PATH := $(PATH):$(CURDIR)/build/ci/bin
 .PHONY: help setup demo gate test test-readme test-long test-experiments test-walkthroughs test-adapters test-extended
 .PHONY: test-core-alone test-extended-alone test-newest-python test-lowest test-all programs check release-check coverage times stages
 .PHONY: static format-check fmt lint types
-.PHONY: contracts generated proto reference animation site golden transcripts chaos chaos-night sim-night fuzz bench clean
+.PHONY: contracts generated proto reference animation comparison-pictures site golden transcripts chaos chaos-night sim-night fuzz bench clean
 
 help: ## list the targets
 	@sed -n -E 's/^([a-z-]+):.*## (.*)$$/\1|\2/p' $(MAKEFILE_LIST) | while IFS='|' read -r name what; do printf '%-23s %s\n' "$$name" "$$what"; done
@@ -176,6 +176,9 @@ reference: $(READY) ## regenerate docs/reference
 
 animation: $(READY) ## record docs/images/dashboard.gif from a real cluster (needs Chromium)
 	@$(BIN)/python -m docs.generate.animation
+
+comparison-pictures: $(READY) ## take the pictures of the tutorial on settings from real runs (needs Chromium)
+	@$(BIN)/python -m docs.generate.comparison_pictures
 
 SITE_TOOLS := build/site-tools
 $(SITE_TOOLS)/.ready: docs/site/requirements.txt
