@@ -73,12 +73,12 @@ async def offer(
     await asyncio.sleep(2 * timeout_s)
     offered = useful = 0
     start, cpu_s = loop.time(), usage.cpu_seconds()
-    crashed, _ = await asyncio.wait(tasks, timeout=seconds, return_when=asyncio.FIRST_EXCEPTION)
+    await asyncio.sleep(seconds)
     elapsed_s = loop.time() - start
     rates = Rates(offered / elapsed_s, useful / elapsed_s, (usage.cpu_seconds() - cpu_s) / elapsed_s)
     for task in tasks:
         task.cancel()
-    await asyncio.wait(tasks)
-    for task in crashed:
-        task.result()
+    for outcome in await asyncio.gather(*tasks, return_exceptions=True):
+        if isinstance(outcome, Exception):  # A cancellation is none.
+            raise outcome
     return rates

@@ -8,6 +8,7 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node.replication import admission as limits
 from tenfold.node.replication.admission import Admission
 from tenfold.node.replication.slices import SLICE_S, TimeSlices
+from tests.waiting import advance_time
 
 pytestmark = pytest.mark.virtual_time
 
@@ -41,6 +42,11 @@ class Node:
         return len(self.started) - len(self.ended)
 
 
+async def answer_after(seconds):
+    await advance_time(seconds)
+    return "page"
+
+
 def forever():
     return asyncio.Event().wait()
 
@@ -53,8 +59,8 @@ async def cancel(tasks):
 
 async def test_a_burst_runs_in_order_of_arrival_and_never_all_at_once():
     node = Node()
-    reads = node.burst(100, lambda: asyncio.sleep(0.01, "page"))
-    await asyncio.sleep(0.005)
+    reads = node.burst(100, lambda: answer_after(0.01))
+    await advance_time(0.005)
     assert node.running == limits.SEATS_AT_START
     assert node.admission.counters()["requests_waiting"] == 100 - limits.SEATS_AT_START
     assert await asyncio.gather(*reads) == ["page"] * 100
@@ -70,7 +76,7 @@ async def test_answers_that_arrive_together_are_built_in_separate_iterations_of_
         node.computed_s += 2 * SLICE_S
 
     reads = node.burst(limits.SEATS_AT_START, scan)
-    await asyncio.sleep(0.01)
+    await advance_time(0.01)
     answered.set()
     while len(node.ended) < len(reads):
         before = len(node.ended)
@@ -88,9 +94,9 @@ async def test_another_operation_does_not_wait_behind_a_burst():
 async def test_a_read_ends_when_its_caller_has_left_whether_it_runs_or_waits():
     node = Node()
     reads = node.burst(100, forever)
-    await asyncio.sleep(0.01)
+    await advance_time(0.01)
     node.departed |= {0, 99}
-    await asyncio.sleep(limits.SWEEP_S)
+    await advance_time(limits.SWEEP_S)
     assert [caller for caller, read in enumerate(reads) if read.done()] == [0, 99]
     assert {reads[0].exception().code, reads[99].exception().code} == {Code.OVERLOADED}
     assert node.ended == [0] and 99 not in node.started
@@ -100,8 +106,8 @@ async def test_a_read_ends_when_its_caller_has_left_whether_it_runs_or_waits():
 
 async def test_once_a_caller_has_given_up_the_newest_read_goes_first():
     node = Node()
-    reads = node.burst(100, lambda: asyncio.sleep(0.1))
-    await asyncio.sleep(0.01)
+    reads = node.burst(100, lambda: answer_after(0.1))
+    await advance_time(0.01)
     reads[50].cancel()
     await asyncio.gather(*reads, return_exceptions=True)
     assert node.started[limits.SEATS_AT_START] == 99
@@ -123,8 +129,8 @@ async def test_a_full_queue_and_a_long_wait_are_refused_with_their_limits(monkey
 @pytest.mark.parametrize("is_busy", [True, False])
 async def test_slow_reads_cost_seats_only_if_the_process_is_busy(is_busy):
     node = Node(is_busy)
-    reads = node.burst(200, lambda: asyncio.sleep(2 * limits.SLOW_S))
-    await asyncio.sleep(1.9)
+    reads = node.burst(200, lambda: answer_after(2 * limits.SLOW_S))
+    await advance_time(1.9)
     assert node.running == limits.SEATS_MIN if is_busy else len(node.started) == 200
     await cancel(reads)
 
