@@ -59,7 +59,11 @@ NO_PROGRESS_CODES = frozenset((Code.NOT_LEADER, Code.UNKNOWN_OUTCOME, Code.DEADL
 LARGE_CALL_BYTES = 32 * 1024
 """A call whose sub-requests have at least this size in total is validated in time slices."""
 CROWDED_CALLS = 128
-"""While a node serves more calls than this, those for keys wait for a seat. A client has only a few in flight."""
+"""While a node serves more calls than this, those for keys wait for a seat."""
+CROWDED_BYTES = 256 * 1024
+"""A call for keys also waits if the node's calls would exceed this, were they all of its size."""
+FEW_CALLS = 8
+"""Among this many calls, none waits. One client has fewer in flight."""
 QUEUED_SERVICE = "kv"
 """Its calls may wait, because it has neither long polls nor renewals of leases."""
 
@@ -84,10 +88,22 @@ def _may_take_long_to_start(subs: Sequence[node_pb2.SubRequest]) -> bool:
     return total_bytes >= LARGE_CALL_BYTES
 
 
-def _may_wait_for_seat(request: node_pb2.CallRequest) -> bool:
-    """Return whether a call is only for keys. One of a node has waited in its protocol, and may renew a lease."""
-    is_internal = request.principal.startswith(INTERNAL_PRINCIPAL_PREFIX)
-    return not is_internal and all(sub.capability == QUEUED_SERVICE for sub in request.requests)
+def _flow_of(request: node_pb2.CallRequest, call_count: int) -> str:
+    """Return the name of the flow in which a call waits for a seat, among `call_count` calls, or "" if it does not.
+
+    A node's own client never waits. Its requests have waited in their protocols, and may renew a lease.
+    """
+    total_bytes = 0
+    for sub in request.requests:
+        if sub.capability != QUEUED_SERVICE:
+            return ""
+        total_bytes += len(sub.body)
+    is_crowded = call_count > CROWDED_CALLS or call_count * total_bytes > CROWDED_BYTES
+    if not is_crowded or request.principal.startswith(INTERNAL_PRINCIPAL_PREFIX):
+        return ""
+    if all(sub.mode == node_pb2.QUERY for sub in request.requests):
+        return "reads"
+    return "large writes" if total_bytes >= LARGE_CALL_BYTES else "writes"
 
 
 class NodeService:
@@ -193,11 +209,13 @@ class NodeService:
                 serve = partial(self._serve_call, context=context, outlives_caller=True)
                 return asyncio.shield(self._native_hook.call(request, context.origin, serve))
             return self._native_hook.call(request, context.origin, partial(self._serve_call, context=context))
-        if self._call_count > CROWDED_CALLS and _may_wait_for_seat(request):
-            return self._serve_in_turn(request, context)
+        if self._call_count > FEW_CALLS and (flow := _flow_of(request, self._call_count)):
+            return self._serve_in_turn(flow, request, context)
         return self._serve_call(request, context)
 
-    async def _serve_in_turn(self, request: node_pb2.CallRequest, context: CallContext) -> node_pb2.CallReply:
+    async def _serve_in_turn(
+        self, flow: str, request: node_pb2.CallRequest, context: CallContext
+    ) -> node_pb2.CallReply:
         """Serve a call once it has a seat. Raises TenfoldError(OVERLOADED) only for a call that has not started."""
         deadline = self._clock.monotonic() + self._check_call(request, context)
         has_started = False
@@ -211,8 +229,7 @@ class NodeService:
         def is_overdue() -> bool:
             return not has_started and self._clock.monotonic() >= deadline
 
-        only_reads = all(sub.mode == node_pb2.QUERY for sub in request.requests)
-        return await self._admission.run("native", "reads" if only_reads else "writes", start, is_overdue)
+        return await self._admission.run("native", flow, start, is_overdue)
 
     async def _serve_call(
         self, request: node_pb2.CallRequest, context: CallContext, *, outlives_caller: bool = False
