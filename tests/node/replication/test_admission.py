@@ -87,7 +87,7 @@ async def test_answers_that_arrive_together_are_built_in_separate_iterations_of_
 async def test_another_operation_does_not_wait_behind_a_burst():
     node = Node()
     scans = node.burst(100, forever)
-    assert await asyncio.wait_for(node.start("bystander", lambda: asyncio.sleep(0, "item"), "Get"), 0.001) == "item"
+    assert await asyncio.wait_for(node.start("bystander", lambda: answer_after(0), "Get"), 0.001) == "page"
     await cancel(scans)
 
 
