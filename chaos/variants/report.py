@@ -144,7 +144,7 @@ def write_page(path: Path, results: Results) -> None:
         sentence=summarize(results),
         notes=_list_notes(results),
         figures=[
-            (f"Longest outage, {variant.label}", OUTAGE.format(estimate.value))
+            (f"Longest outage of {variant.label}, median", OUTAGE.format(estimate.value))
             for variant in results.variants
             if (estimate := variant.estimate(OUTAGE))
         ],

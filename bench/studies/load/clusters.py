@@ -75,7 +75,7 @@ class ClusterOptions(NamedTuple):
     zone_rtt: str | None
     leaders: str | None
     election_timeout: str | None
-    no_sync: bool | None = None
+    sync: bool = True
 
 
 def parse_node_cpu(text: str | None) -> float | None:
@@ -107,7 +107,7 @@ def plan_clusters(options: ClusterOptions, client_zone: str) -> list[LocalCluste
         )
         for nodes, replicas in sizes
     ]
-    if options.no_sync:
+    if not options.sync:
         for cluster in clusters:
             prepare_for_power_cuts(cluster.launcher, sync=False)
     return clusters
@@ -147,7 +147,8 @@ def _require_cores(nodes: int, share: float) -> None:
 async def open_running(directory: Path | None, address: str | None, options: ClusterOptions) -> ClusterHandle:
     """Open the cluster of `--dir` or `--address`, one of which is given. The caller closes it."""
     option = "--address" if directory is None else "--dir"
-    refuse_options(options._asdict(), f"cannot be combined with {option}, whose cluster has its own settings")
+    typed = {**options._asdict(), "sync": None, "no_sync": not options.sync or None}
+    refuse_options(typed, f"cannot be combined with {option}, whose cluster has its own settings")
     if directory is None:
         token = os.environ.get(TOKEN_VARIABLE, "").strip()
         return await RemoteCluster.connect(RemoteTarget(parse_addresses(address or "", "--address"), token))

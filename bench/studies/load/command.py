@@ -174,7 +174,6 @@ async def measure_load(
         output.options = {**output.options, "--seconds": seconds, "--rounds": rounds}
     options = WorkloadOptions(mix, reads, value_size, keys, distribution, consistency, partitions, in_memory or None)
     load = parse_load(workload, options)
-    is_temporary = running is None and address is None
     plan = Plan(
         load=load,
         zone=zone or "",
@@ -183,19 +182,17 @@ async def measure_load(
         rounds=rounds,
         clients=clients,
         node_cpu=parse_node_cpu(node_cpu),
-        is_temporary=is_temporary,
+        is_temporary=running is None and address is None,
         clients_per_node=clients_per_node,
         is_peak_only=peak_only,
         search=Search(fills_knee=False, ends_at=time.monotonic() + QUICK_SEARCH_S) if quick else FULL_SEARCH,
     )
-    settings = ClusterOptions(
-        nodes, node_cpu, replicas, shards, zones, zone_rtt, leaders, election_timeout, not sync or None
-    )
-    temporary = plan_clusters(settings, plan.zone) if is_temporary else []
+    settings = ClusterOptions(nodes, node_cpu, replicas, shards, zones, zone_rtt, leaders, election_timeout, sync)
+    temporary = plan_clusters(settings, plan.zone) if plan.is_temporary else []
     async with AsyncExitStack() as stack:
         with definite_failures():
             clusters: Sequence[ClusterHandle] = temporary
-            if not is_temporary:
+            if not plan.is_temporary:
                 clusters = [await open_running(running, address, settings)]
                 stack.push_async_callback(clusters[0].close)
             for node_count, shard_count in _list_shapes(plan, settings, clusters[0]):
@@ -205,12 +202,15 @@ async def measure_load(
             other_programs = check_host()
             await _start_clusters(temporary, stack)
             curves, placements = await measure_clusters(clusters, plan)
-    description = f"{load.describe()}, from the zone {zone}" if zone else load.describe()
-    if not sync:
-        description += ", without fsync"
+    description = _describe(plan, sync=sync)
     built_in = load if isinstance(load, Load) else None
     results = Results(description, built_in, curves, placements, target_rate, _list_typed_options(context), quick)
     write_report(output, out, results, other_programs)
+
+
+def _describe(plan: Plan, *, sync: bool) -> str:
+    parts = [plan.load.describe(), plan.zone and f"from the zone {plan.zone}", "" if sync else "without fsync"]
+    return ", ".join(filter(None, parts))
 
 
 async def _start_clusters(clusters: Sequence[LocalCluster], stack: AsyncExitStack) -> None:
