@@ -272,20 +272,27 @@ def _find_waits(requests: Sequence[Operation], end_ns: int, previous_answer_ns: 
     """Return the waits between answers, in order. If the last requests got no answer, their wait ends at `end_ns`.
 
     A wait begins at the previous answer. If no request was in progress then, it begins at the next invocation instead,
-    because idle time is not an outage. `requests` are in the order of their ends.
+    because idle time is not an outage. For the same reason, it ends with a failed request that no other follows within
+    `RETRY_NS_MAX`. `requests` are in the order of their ends.
     """
     # For each request, the earliest invocation among itself and all requests that ended later.
     earliest_invocations_ns = list(accumulate((request.invoked_ns for request in reversed(requests)), min))
     earliest_invocations_ns.reverse()
     waits = []
     waiting_since_ns: int | None = None
+    failed_ns = 0
     for request, earliest_invocation_ns in zip(requests, earliest_invocations_ns, strict=True):
+        if waiting_since_ns is not None and earliest_invocation_ns > failed_ns + RETRY_NS_MAX:
+            waits.append(Interval(waiting_since_ns, failed_ns))
+            waiting_since_ns = None
         if waiting_since_ns is None:
             waiting_since_ns = max(previous_answer_ns, earliest_invocation_ns)
         if was_answered(request):
             waits.append(Interval(waiting_since_ns, request.done_ns))
             previous_answer_ns = request.done_ns
             waiting_since_ns = None
+        else:
+            failed_ns = request.done_ns
     if waiting_since_ns is not None:
         waits.append(Interval(waiting_since_ns, end_ns))
     return waits

@@ -169,7 +169,7 @@ def test_waiting_for_a_lock_and_being_refused_are_no_outage(tmp_path):
 
 @pytest.mark.parametrize(("error", "count"), [("UNKNOWN_OUTCOME", 0), ("UNAVAILABLE", 1)])
 def test_a_write_that_its_caller_abandons_at_once_begins_no_outage(error, count):
-    requests = [wait(3, 3.01, outcome="info", error=error), wait(6, 6.01)]
+    requests = [wait(3, 3.01, outcome="info", error=error), wait(3.9, 3.91)]
     assert len(causes(requests, fault("kill", "n2", 2, 8))) == count
 
 

@@ -30,6 +30,8 @@ def history_with_a_kill(calls):
         ([(0, 90), (110, 120, "fail"), (111, 130, "info"), (112, 900)], 790),  # an error is no answer
         ([(110, 120, "fail")], 9890),  # the shard never came back
         ([(0, 90), (5000, 5001)], 0),  # time without a request is no outage
+        ([(110, 400, "info"), (5000, 5001)], 290),  # nor is that after a failed request
+        ([(110, 400, "info"), (1300, 5001)], 4891),  # unless the client tries again
     ],
 )
 def test_an_outage_lasts_while_requests_wait_for_an_answer(calls, longest_ms):
