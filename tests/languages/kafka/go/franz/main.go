@@ -38,7 +38,8 @@ func main() {
 	Expect(expected, consume(output, count))
 	Expect(count, copied.Load())
 	// kadm does not retry if it picks a dead broker, which the metadata lists for 9 s, as in Kafka.
-	for len(Must(admin.BrokerMetadata(ctx)).Brokers) > 2 {
+	for len(client.DiscoveredBrokers()) > 2 {
+		client.ForceMetadataRefresh()
 		time.Sleep(100 * time.Millisecond)
 	}
 	lags := Must(admin.Lag(ctx, "franz-copier"))
