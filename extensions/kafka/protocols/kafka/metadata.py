@@ -89,7 +89,9 @@ class MetadataHandler:
         operations = authorized_operations(TOPIC_OPERATIONS, requested=wants_operations)
         topics = await self._describe_topics({name: readable[name] for name in names if name not in errors}, operations)
         topics |= {name: _topic_error(TopicName(name), None, code) for name, code in errors.items()}
-        brokers = self._broker.listed_brokers(caller.local_host)
+        # An admin client asks without topics for the brokers to call, and would wait for a dead one.
+        has_topics = bool(request.topics) or _asks_for_all_topics(request)
+        brokers = (self._broker.listed_brokers if has_topics else self._broker.live_brokers)(caller.local_host)
         response = MetadataResponse(
             throttle_time=NO_THROTTLE,
             brokers=tuple(MetadataResponseBroker(node_id=node, host=host, port=port) for node, host, port in brokers),

@@ -61,6 +61,8 @@ async def test_metadata_lists_a_dead_broker_until_its_session_ends_but_not_as_a_
         await world.crash("n1")
         for wait_s, listed in (8, [1, 2, 3]), (1.5, [2, 3]):
             await world.advance_time(wait_s)
+            for_admin = await handler.metadata(replace(request, topics=()), Caller("", ""))
+            assert [broker.node_id for broker in for_admin.brokers] == [2, 3]
             response = await handler.metadata(request, Caller("", ""))
             assert [broker.node_id for broker in response.brokers] == listed
             assert {partition.leader_id for partition in response.topics[0].partitions} <= {2, 3}

@@ -5,7 +5,6 @@ import java.util.concurrent.ExecutionException;
 import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.admin.AlterConfigOp;
 import org.apache.kafka.clients.admin.ConfigEntry;
-import org.apache.kafka.clients.admin.ListGroupsOptions;
 import org.apache.kafka.clients.admin.NewPartitions;
 import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.clients.admin.OffsetSpec;
@@ -71,9 +70,7 @@ public class AdminQuickStart {
         var offsets = Map.of(partition, new OffsetAndMetadata(4, "note"));
         admin.alterConsumerGroupOffsets(name, offsets).all().get();
         QuickStart.expect(offsets, admin.listConsumerGroupOffsets(name).partitionsToOffsetAndMetadata().get());
-        // A listing asks every broker in the metadata, which includes a dead one for 9 s, as in Kafka.
-        var groups = QuickStart.retry(ExecutionException.class, () -> admin.listGroups(new ListGroupsOptions().timeoutMs(2000)).all().get());
-        QuickStart.expect(List.of(name), groups.stream().map(group -> group.groupId()).toList());
+        QuickStart.expect(List.of(name), admin.listGroups().all().get().stream().map(group -> group.groupId()).toList());
         QuickStart.expect("Empty", admin.describeConsumerGroups(List.of(name)).all().get().get(name).groupState().toString());
         admin.deleteConsumerGroups(List.of(name)).all().get();
         admin.fenceProducers(List.of(name)).all().get();
