@@ -65,6 +65,28 @@ async def test_a_put_that_the_change_feed_has_dropped_is_not_undone(monkeypatch)
         assert await adopt_and_read_store(world, state) == b"newer"
 
 
+def compact_log(state):
+    log = state.replica.core.log
+    log.compact_to(log.persisted_index)
+
+
+async def test_a_put_that_the_log_has_compacted_is_not_undone():
+    async with new_leader(b"inherited") as (world, state):
+        state.import_page(msgpack.encode([0, [(BOUND, b"other", None, pack(b"inherited"))]]))
+        await world.put(b"users/key", b"newer")
+        compact_log(state)
+        assert await adopt_and_read_store(world, state) == b"newer"
+        assert (await world.get(b"users/other")).value == b"inherited"
+
+
+async def test_writes_of_a_term_whose_end_is_unknown_are_reported_as_lost():
+    async with new_leader(b"inherited") as (world, state):
+        compact_log(state)
+        await state.adopt_inherited_writes(source_term=state.term - 2)
+        assert state.space(BOUND).pool.removals["unwritten"] == 1
+        assert await adopt_and_read_store(world, state) == b"stored"
+
+
 @pytest.mark.parametrize(("remembered", "other"), [(10, b"inherited"), (1, b"")])
 async def test_the_deletion_of_a_key_that_only_the_old_leader_had_is_not_undone(remembered, other):
     async with new_leader(b"inherited") as (world, state):
