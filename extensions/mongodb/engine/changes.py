@@ -145,8 +145,9 @@ def read_page(sql: Execute, name: str, prefix: str, after: int) -> MongoAnswer:
 
 
 def last_change_ms(sql: Execute) -> int:
-    """Return the time of the newest change, or 0 if the log is empty."""
-    return int(sql("SELECT time_ms FROM mongo_change ORDER BY position DESC LIMIT 1").get or 0)
+    """Return the time of the newest change, or else of the reset that has emptied the log, or else 0."""
+    newest_ms = sql("SELECT time_ms FROM mongo_change ORDER BY position DESC LIMIT 1").get
+    return int(newest_ms or last_autoincrement(sql, RESET_TIME_MS))
 
 
 def _is_second_half_of_rename(change: MongoChange, prefix: str) -> bool:

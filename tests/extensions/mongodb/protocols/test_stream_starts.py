@@ -76,6 +76,18 @@ def test_after_a_reset_a_stream_starts_at_a_later_time_but_not_at_an_earlier_one
         append(sql)
 
 
+def test_a_stream_starts_at_the_time_of_a_read_that_directly_follows_a_reset(sql, clock):
+    append(sql)
+    delete_rows(sql, (), 100)
+    changes.note_reset(sql)
+    clock.now_s += 1
+    operation_time = cluster_time.OperationTime()
+    operation_time.note_read(changes.last_change_ms(sql))
+    append(sql)
+    time_ms = cluster_time.to_time_ms(operation_time.reply_fields()["operationTime"])
+    assert len(changes.read_page(sql, "", "", changes.position_before(sql, time_ms)).changes) == 1
+
+
 def test_restores_keep_the_earlier_changes_readable(sql):
     positions = [append(sql)]
     for floor in (10**9, 10**10):  # The second gap follows the first at once.
