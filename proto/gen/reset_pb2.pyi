@@ -99,7 +99,10 @@ class RestoredRows(_message.Message):
     MACHINE_FIELD_NUMBER: _builtins.int
     KEYS_FIELD_NUMBER: _builtins.int
     VALUES_FIELD_NUMBER: _builtins.int
+    LEAVES_GAPS_FIELD_NUMBER: _builtins.int
     machine: _builtins.str
+    leaves_gaps: _builtins.bool
+    """in the positions of streams; releases up to 0.11.0 applied their entries without any"""
     @_builtins.property
     def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     @_builtins.property
@@ -110,10 +113,11 @@ class RestoredRows(_message.Message):
         machine: _builtins.str = ...,
         keys: _abc.Iterable[_builtins.bytes] | None = ...,
         values: _abc.Iterable[_builtins.bytes] | None = ...,
+        leaves_gaps: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["keys", b"keys", "machine", b"machine", "values", b"values"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["keys", b"keys", "leaves_gaps", b"leaves_gaps", "machine", b"machine", "values", b"values"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -141,7 +141,8 @@ def _save_shard(replica: Replica, surveyors: Sequence[ModuleType], lifetime: Lif
 def _read_batches(replica: Replica, survey: ShardSurvey) -> Iterator[TableRows | RestoredRows]:
     for name, rows in survey.rows_by_machine.items():
         for batch in in_batches(rows):
-            yield RestoredRows(machine=name, keys=[key for key, _ in batch], values=[value for _, value in batch])
+            keys, values = zip(*batch, strict=True)
+            yield RestoredRows(machine=name, keys=keys, values=values, leaves_gaps=True)
     machine = database_machine(replica)
     view = replica.state.view(SHARD_DATABASE)
     if machine.used(view):

@@ -7,6 +7,8 @@ import pytest
 from tenfold.cluster.formats.record_batches import TRANSACTIONAL, split
 from tenfold.node.engines.stream import error_codes, machine, transactions
 from tenfold.node.engines.stream.partition import DELETE_COST_BYTES
+from tenfold.proto.gen.entry_pb2 import Request
+from tenfold.proto.gen.reset_pb2 import RestoredRows, ShardWipe
 from tenfold.proto.gen.stream_pb2 import StreamOp, StreamQuery
 from tests.node.engines.stream.machine_world import World, base_offsets, batch
 
@@ -216,3 +218,15 @@ def test_the_timeout_of_a_producer_id_whose_epochs_ran_out_does_not_fence_its_su
     assert new.producer != old.producer
     assert not world.run(StreamOp.EXPIRE, producer=old.producer).error
     assert transactions.get_transaction("id", world.view) == new
+
+
+@pytest.mark.parametrize("leaves_gaps", [False, True])
+def test_a_restore_that_an_earlier_release_has_logged_is_applied_as_it_was_then(leaves_gaps):
+    world = World()
+    world.append(batch([1, 2]))
+    saved = world.view.pairs
+    rows = RestoredRows(machine="stream", keys=saved, values=saved.values(), leaves_gaps=leaves_gaps)
+    for wipe in (ShardWipe(batch_bytes=1 << 20), ShardWipe(restored=rows)):
+        world.entry(Request(capability="reset", body=wipe.SerializeToString()))
+    assert (world.view.pairs != saved) == leaves_gaps
+    assert [gap.start for gap in world.query().gaps] == ([2] if leaves_gaps else [])
