@@ -107,7 +107,7 @@ async def test_a_finished_sync_is_acknowledged_before_more_is_applied(monkeypatc
                 while len(slices) < 3:
                     await asyncio.sleep(0)
 
-        def apply_slice():
+        def apply_slice(started_at):
             slices.append(len(slices))
             assert len(slices) < 10, "there is always more to apply"
             return 0.0

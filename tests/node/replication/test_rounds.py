@@ -10,6 +10,7 @@ from tenfold.cluster.raft import thrift
 from tenfold.cluster.raft.messages import HardState, Message
 from tenfold.cluster.raft.state import APPEND, APPEND_REPLY, HEARTBEAT, HEARTBEAT_REPLY, PRE_VOTE
 from tenfold.cluster.types import Role
+from tenfold.node.replication.apply_scheduler import DEFERRED_ENTRIES_MAX
 from tenfold.node.replication.hook import ReplicaHook
 from tenfold.node.replication.ready_loop import ROUND_REQUESTS_S
 from tenfold.node.storage.log import ShardRound
@@ -178,6 +179,34 @@ async def test_a_read_for_which_a_round_has_no_time_left_gets_another_round(worl
     await world.receive(HEARTBEAT_REPLY, replica=other, context=heartbeat.context)
     assert code_of(read) is None
     await world.until(lambda: code_of(read) == Code.OK)
+
+
+async def test_a_backlog_of_entries_delays_a_heartbeat_by_about_a_tick_on_a_busy_event_loop(world, monkeypatch):
+    """Each entry takes one short slice, but the requests that arrive between two slices take ten times as long."""
+    slice_s, tick_s = world.limits.apply_slice_ms / 1000, world.limits.tick_ms / 1000
+    arrived_at, answered_at = [], []
+    take = world.notes.take
+
+    def serve_requests():
+        world.now += 10 * slice_s
+        if not arrived_at:
+            arrived_at.append(world.now)
+            world.replica.receive(Message(HEARTBEAT, 2, 1, world.replica.core.term))
+
+    def take_slowly(delta, view):
+        take(delta, view)
+        world.now += 1.01 * slice_s
+        asyncio.get_running_loop().call_soon(serve_requests)
+
+    def note_answer(node, shard, messages):
+        answered_at.extend(world.now for _ in of(messages, HEARTBEAT_REPLY))
+
+    await world.append(*[note_entry(b"note")] * (DEFERRED_ENTRIES_MAX + 1), commits=False)
+    monkeypatch.setattr(world.notes, "take", take_slowly)
+    monkeypatch.setattr(world.peers, "send", note_answer)
+    await world.append(note_entry(b"last"))
+    assert answered_at[0] - arrived_at[0] < 3 * tick_s
+    assert world.notes.taken[-1] == b"last"
 
 
 async def test_the_shards_that_are_behind_with_expiry_share_one_budget(world):
