@@ -101,7 +101,17 @@ class Proposal(Ticket):
     or None if they are unknown.
     """
 
-    __slots__ = ("command", "index", "may_be_held", "needed_by_reset", "request", "runs_on_leader", "size", "writes")
+    __slots__ = (
+        "command",
+        "index",
+        "is_renewal",
+        "may_be_held",
+        "needed_by_reset",
+        "request",
+        "runs_on_leader",
+        "size",
+        "writes",
+    )
 
     def __init__(self, latch: Latch, request: entry_pb2.Request, command: Command, writes: Set[bytes] | None) -> None:
         super().__init__(latch)
@@ -110,6 +120,7 @@ class Proposal(Ticket):
         self.writes = writes
         self.runs_on_leader = False  # Whether the leader runs the command first and proposes its effects.
         self.may_be_held = False  # Whether a saturated leader may delay it to fill a batch (see waves.py).
+        self.is_renewal = False  # Whether it only renews leases, so that it may overtake other writes.
         self.needed_by_reset = False  # Whether a reset may wait for it. No client's acknowledgement may depend on it.
         self.size = len(request.body) + REQUEST_OVERHEAD_BYTES
         if request.fences:

@@ -406,8 +406,12 @@ class NodeService:
             if runs_on_leader:
                 raise invalid("fences", f"not supported by {sub.capability!r}")
         proposal = Proposal(latch, request, command, writes)
-        proposal.runs_on_leader = runs_on_leader
-        proposal.may_be_held = not (runs_on_leader or self._lock_service.is_renewal(command))
+        if runs_on_leader:
+            proposal.runs_on_leader = True
+        elif self._lock_service.is_renewal(command):
+            proposal.is_renewal = not writes  # A batch may also acquire or release locks.
+        else:
+            proposal.may_be_held = True
         return proposal
 
     def _start_read(self, replica: Replica, read: Read, consistency: int) -> Ticket:
