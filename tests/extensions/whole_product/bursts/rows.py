@@ -1,4 +1,4 @@
-"""The heaviest ordinary read of each service and protocol.
+"""The heaviest ordinary read of each service and protocol, and large writes of keys.
 
 A row stores its data, and returns a function that opens one client in an exit stack; see wires.py. A row's name starts
 with that of its protocol or service.
@@ -10,6 +10,7 @@ import threading
 from contextlib import AsyncExitStack, ExitStack
 from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from itertools import cycle
 from typing import NamedTuple
 
 import grpc.aio
@@ -110,6 +111,21 @@ async def put_keys(site):
 async def kv(site):
     await put_keys(site)
     return through_client(site, lambda client: listed(client.kv.scan(prefix="keys/")))
+
+
+@row
+async def kv_writes(site):
+    """The only row that writes. Each batch has one hash tag, and together they reach every shard."""
+    batches = cycle([[Put(f"{{{tag}}}{number}", "value") for number in range(ITEMS)] for tag in range(50)])
+
+    async def write(client):
+        results = await client.kv.batch(next(batches))
+        for result in results:
+            if result.error is not None:
+                raise result.error
+        return results
+
+    return through_client(site, write)
 
 
 @row
