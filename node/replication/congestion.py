@@ -7,7 +7,7 @@ election would then add to the load, and so cause further elections. There are f
     large frames    one is announced by a peer, or is being sent          leaders, and the followers of that peer
     many replicas   OVERLOAD_REPLICAS_MIN are awake                       leaders that are awake; all if ticks are late
     a busy host     a tick is late, in a large cluster                    all that are awake
-    slow entries    a slice of applying outlasts a tick, with more left   all
+    slow applying   entries wait, and get less than a slice in each tick  all
     a CPU limit     a benchmark has set one, as on all other nodes        all that are awake
 
 A warned follower waits about five election timeouts before it campaigns, and a leader before it steps down. A warning
@@ -102,12 +102,13 @@ class Congestion:
         if ticks >= LATE_TICKS_MIN and self._peers.is_large_cluster:
             self._warn_awake_replicas(ticks)
 
-    def note_apply_backlog(self, slice_s: float) -> None:
-        """Handle a slice of applying that took `slice_s` and left entries waiting.
+    def note_apply_backlog(self, elapsed_s: float) -> None:
+        """Handle entries that still wait, `elapsed_s` after the start of the last slice of applying.
 
-        The other nodes apply the same slow entries, so their messages are late too.
+        Either that slice was slow, or the event loop is busy as well. The other nodes apply the same entries, so their
+        messages are late too.
         """
-        if slice_s * 1000 > self._limits.tick_ms:
+        if elapsed_s * 1000 > self._limits.tick_ms:
             self._peers.liveness.note_congestion(self._peers.members())
             for replica in self._replicas:
                 replica.core.note_congestion(ticks=0)

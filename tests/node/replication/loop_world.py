@@ -108,6 +108,9 @@ class Peers:
         self._queued = []
         return True
 
+    def members(self):
+        return []
+
     def all_support(self, feature):
         return True
 

@@ -209,6 +209,25 @@ async def test_a_backlog_of_entries_delays_a_heartbeat_by_about_a_tick_on_a_busy
     assert world.notes.taken[-1] == b"last"
 
 
+@pytest.mark.parametrize(("ticks_between_slices", "is_congested"), [(0.5, False), (1.5, True)])
+async def test_a_backlog_extends_the_timeouts_if_it_gets_less_than_a_slice_in_each_tick(
+    world, monkeypatch, ticks_between_slices, is_congested
+):
+    take = world.notes.take
+
+    def take_slowly(delta, view):
+        take(delta, view)
+        world.now += 1.01 * world.limits.apply_slice_ms / 1000
+        asyncio.get_running_loop().call_soon(world.pass_ticks, ticks_between_slices)
+
+    monkeypatch.setattr(world.notes, "take", take_slowly)
+    await world.append(note_entry(b"first"), note_entry(b"second"))
+    await world.tick()
+    core = world.replica.core
+    assert world.notes.taken == [b"first", b"second"]
+    assert (core.congested_until > core.clock) == is_congested
+
+
 async def test_the_shards_that_are_behind_with_expiry_share_one_budget(world):
     sizes = []
     for replica in (world.replica, await world.add_replica(2)):
