@@ -25,6 +25,7 @@ from tenfold.node.faults.ticket import Origin
 from tenfold.node.transport.callers import Caller
 
 ACCEPT_RETRY_S = 0.1  # the delay after `accept` fails, for example because no file descriptor is free
+ACCEPTS_PER_TURN_MAX = 100  # in one iteration of the event loop, as for asyncio's own servers
 
 
 class ServerFrameStream(FrameStream):
@@ -98,7 +99,11 @@ class LocalServer:
             await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _accept(self, listener: socket.socket) -> None:
-        """Start a task for each new connection, and close those beyond the connection limit, until cancelled."""
+        """Accept connections until cancelled.
+
+        uvloop's `sock_accept` takes an iteration of the event loop even if connections are waiting. At that rate, a
+        busy node would reach each one only after its client had given up and joined the queue again.
+        """
         with listener:
             while True:
                 try:
@@ -106,12 +111,21 @@ class LocalServer:
                 except OSError:
                     await asyncio.sleep(ACCEPT_RETRY_S)
                     continue
-                if len(self._tasks) >= max_connections_for(self._limits.callers_max):
-                    connection.close()
-                    continue
-                task = asyncio.create_task(self._serve(connection), name="near stream")
-                self._tasks[task] = None
-                task.add_done_callback(self._tasks.pop)
+                self._start_serving(connection)
+                with suppress(OSError):  # Usually no other connection waits. `sock_accept` handles other errors.
+                    for _ in range(ACCEPTS_PER_TURN_MAX - 1):
+                        connection, _ = listener.accept()
+                        connection.setblocking(False)
+                        self._start_serving(connection)
+
+    def _start_serving(self, connection: socket.socket) -> None:
+        """Start the task of a new connection, or close it if it is beyond the connection limit."""
+        if len(self._tasks) >= max_connections_for(self._limits.callers_max):
+            connection.close()
+            return
+        task = asyncio.create_task(self._serve(connection), name="near stream")
+        self._tasks[task] = None
+        task.add_done_callback(self._tasks.pop)
 
     async def _serve(self, connection: socket.socket) -> None:
         """Read the method's path from the first frame, then serve the stream. Refuse an unknown method as gRPC does."""

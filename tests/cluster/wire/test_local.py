@@ -2,17 +2,21 @@
 
 import asyncio
 import gc
+import os
 import socket
+from contextlib import ExitStack
 
 import pytest
 import uvloop
 
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.ports import ChannelBroken
 from tenfold.cluster.wire import local
 from tenfold.cluster.wire.channel import dial
 from tenfold.cluster.wire.frames import PONG, ClientFrameStream, FrameStream, adopt
 from tenfold.cluster.wire.services import method
+from tenfold.node.transport.local import LocalServer
 from tenfold.node.transport.server import Server
 from tenfold.proto.gen.blob_pb2 import Block, ReadChunk, Stored
 from tenfold.proto.gen.node_pb2 import CallRequest
@@ -125,6 +129,24 @@ async def test_frozen_node_does_not_count_as_connected(connect):
         frozen.listen()
         with pytest.raises(ChannelBroken, match="does not respond", check=lambda broken: not broken.sent):
             await connect(1, keepalive_ms=100).call("Node", "Call", CallRequest(), timeout_s=5)
+
+
+def test_a_node_accepts_all_waiting_connections_in_one_iteration_of_its_event_loop():
+    """With one for each iteration, the clients of a busy node give up before their turn."""
+
+    async def count_first_accepted(clients):
+        server = LocalServer({}, DEFAULT)
+        address = f"test of process {os.getpid()}"
+        server.start(address)
+        with ExitStack() as stack:
+            for _ in range(clients):
+                stack.enter_context(socket.socket(socket.AF_UNIX)).connect(local.socket_name(address))
+            while not (accepted := len(server._tasks)):
+                await asyncio.sleep(0)
+        await server.stop(grace_s=5)
+        return accepted
+
+    assert uvloop.run(count_first_accepted(20)) == 20
 
 
 def test_descriptor_still_watched_by_uvloop_is_replaced():
