@@ -30,6 +30,9 @@ from tenfold.bench.harness.text import Column, render_rows
 from tenfold.client.cli.command import command
 from tenfold.client.cli.output import Output, note
 from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.explain.explainer import take_sample
+from tenfold.cluster.explain.shard import explain_shard
+from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.open_files import raise_open_file_limit
 from tenfold.cluster.ports import ChannelBroken
 from tenfold.cluster.ring.ring import shard_of
@@ -103,8 +106,11 @@ async def prepare_puts(cluster: BenchCluster, timeout_s: float) -> Callable[[], 
     return lambda: PutClient(addresses, *next(targets))
 
 
-async def measure_load(load: Load, nodes: int, timeout_s: float, seconds: float) -> Figures:
-    """Find the peak of a load on a new cluster, overload the cluster, and time its return to idleness."""
+async def measure_load(load: Load, nodes: int, timeout_s: float, seconds: float) -> tuple[Figures, list[str]]:
+    """Find the peak of a load on a new cluster, overload the cluster, and time its return to idleness.
+
+    Returns the figures, and the causes of the elections during the overload.
+    """
     async with BenchCluster(nodes=nodes, replicas=min(nodes, 3)) as cluster:
         await cluster.local.wait_for_preferred_leaders()
         create_client = await load(cluster, timeout_s)
@@ -116,21 +122,33 @@ async def measure_load(load: Load, nodes: int, timeout_s: float, seconds: float)
             raise RuntimeError(f"no request was answered within {timeout_s:g} s; raise --timeout")
         clients = math.ceil(OVERLOAD_FACTOR * peak * timeout_s)
         note(f"bench: the peak is {peak:.0f} requests a second, so {clients} clients overload the cluster")
-        terms = await _sum_of_terms(cluster)
+        terms = await _read_terms(cluster)
         rates = await measure(clients, seconds)
         idle_after_s = await _time_until_idle(cluster)
-        elections = await _sum_of_terms(cluster) - terms
+        elections = sum((await _read_terms(cluster)).values()) - sum(terms.values())
+        causes = await explain_elections_after(cluster.local, terms) if elections else []
     figures = {"peak": peak, "clients": clients, "offered": rates.offered, "useful": rates.useful}
     figures |= {"peak_cpu_ms": best.cpu_ms_per_answer, "cpu_ms": rates.cpu_ms_per_answer}
-    return figures | {"idle_after_s": idle_after_s, "elections": elections}
+    return figures | {"idle_after_s": idle_after_s, "elections": elections}, causes
 
 
-async def _sum_of_terms(cluster: BenchCluster) -> int:
+async def _read_terms(cluster: BenchCluster) -> dict[int, int]:
     terms: dict[int, int] = {}
     for status in await cluster.local.status(IDLE_TIMEOUT_S):
         for replica in status.reply.replicas if status.reply else ():
             terms[replica.shard] = max(replica.term, terms.get(replica.shard, 0))
-    return sum(terms.values())
+    return terms
+
+
+async def explain_elections_after(cluster: ClusterHandle, terms: Mapping[int, int]) -> list[str]:
+    """Return what the nodes have recorded about each election after the given term of its shard."""
+    sample = await take_sample(cluster)
+    return [
+        f"Shard {shard}, term {election.term}: {election.summary}"
+        for shard, term in sorted(terms.items())
+        for election in reversed((await explain_shard(sample, cluster.dial, shard)).elections)
+        if election.term > term
+    ]
 
 
 async def _time_until_idle(cluster: BenchCluster) -> float:
@@ -148,9 +166,10 @@ async def _time_until_idle(cluster: BenchCluster) -> float:
 def build_targets(name: str, figures: Figures) -> list[Target]:
     share = figures["useful"] / figures["peak"]
     idle_after_s = figures["idle_after_s"]
+    title = name.capitalize()
     return [
-        Target(f"{name}: useful answers under overload ÷ the peak", "times", USEFUL_SHARE_MIN, True, share, [figures]),
-        Target(f"{name}: idle after the clients have left", "s", IDLE_AFTER_S_MAX, False, idle_after_s),
+        Target(f"{title}: useful answers under overload ÷ the peak", "times", USEFUL_SHARE_MIN, True, share, [figures]),
+        Target(f"{title}: idle after the clients have left", "s", IDLE_AFTER_S_MAX, False, idle_after_s),
     ]
 
 
@@ -179,8 +198,12 @@ async def overload(
     other_programs = check_host()
     raise_open_file_limit()
     names = [only] if only else list(loads)
-    results = {name: await measure_load(loads[name], nodes, timeout, seconds) for name in names}
+    results: dict[str, Figures] = {}
+    causes: dict[str, list[str]] = {}
+    for name in names:
+        results[name], causes[name] = await measure_load(loads[name], nodes, timeout, seconds)
     table = render_rows(COLUMNS, [{"load": name, **figures} for name, figures in results.items()])
     targets = [target for name, figures in results.items() for target in build_targets(name, figures)]
-    document = {"nodes": nodes, "timeout_s": timeout, "seconds": seconds}
-    Report("overload", document, [table], targets=targets).publish(output, out, other_programs)
+    document = {"nodes": nodes, "timeout_s": timeout, "seconds": seconds, "election_causes": causes}
+    explanations = [f"{name}: {cause}" for name in names for cause in causes[name]]
+    Report("overload", document, [table, "\n".join(explanations)], targets=targets).publish(output, out, other_programs)
