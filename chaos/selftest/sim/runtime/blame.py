@@ -1,18 +1,19 @@
 """Decides whether an exception that nothing has caught is a failure of the harness, which is never a violation.
 
 The traceback shows whose code ran. A planted bug and a user's workload file are code under test, like the product.
+An error in the standard library is that of its caller.
 """
 
 from __future__ import annotations
 
 import re
+import sys
 import traceback
 
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.telemetry.logged_errors import is_error_of_bug
 
 _HARNESS = re.compile(r"tenfold\.(chaos|extensions\.\w+\.checks)\.")
-_LIBRARIES = ("asyncio.", "contextlib")
 _PLANTED_BUGS = re.compile(r"\.bugs(\.|$)")
 
 
@@ -25,7 +26,7 @@ def is_failure_of_harness(error: BaseException | None) -> bool:
     if error is None or isinstance(error, AssertionError):
         return False
     names = (frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_tb(error.__traceback__))
-    modules = [name for name in names if not name.startswith(_LIBRARIES)]
+    modules = [name for name in names if name.partition(".")[0] not in sys.stdlib_module_names]
     if not modules or not _is_harness(modules[0]):
         return False
     if isinstance(error, TenfoldError) and not is_error_of_bug(error.code, type(error)):

@@ -29,6 +29,8 @@ def raising(error, modules):
         (KeyError(), [HARNESS, CLIENT], False),
         (KeyError(), [HARNESS, "my_workload"], False),
         (TenfoldError(Code.UNAVAILABLE), [HARNESS, "my_workload", CLIENT], False),
+        (IndexError(), [HARNESS, "random"], True),
+        (IndexError(), [HARNESS, CLIENT, "random"], False),
         (KeyError(), [BUG], False),
         (AssertionError(), [HARNESS], False),
     ],
