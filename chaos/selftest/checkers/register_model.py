@@ -117,13 +117,18 @@ def find_wrong_refusals(operations: list[Operation]) -> Iterator[Operation]:
     # A delete has no value, so it always counts as a write that may have replaced the expected version.
     version_by_value = {op.value: op.version or ABSENT_VERSION for op in successes if op.value is not None}
     writes = [operation for operation in operations if operation.is_write and operation.type != "fail"]
+    deletes = [write for write in writes if write.f == "delete" and not has_found_nothing(write)]
     for cas in operations:
         if cas.f != "cas" or cas.error != Code.CONDITION_FAILED.name:
             continue
         expected = cas.expected or ABSENT_VERSION
         sightings = [success for success in successes if success.version == expected]
         was_current = expected == ABSENT_VERSION or any(seen.done_ns < cas.invoked_ns for seen in sightings)
-        stayed_current = any(seen.invoked_ns > cas.done_ns for seen in sightings) or all(
+        later = [seen for seen in sightings if seen.invoked_ns > cas.done_ns]
+        if expected == ABSENT_VERSION:  # Unlike a version, absence can return.
+            pending = [delete for delete in deletes if delete.type == "info" or delete.done_ns >= cas.invoked_ns]
+            later = [seen for seen in later if all(delete.invoked_ns > seen.done_ns for delete in pending)]
+        stayed_current = bool(later) or all(
             write.value in version_by_value and version_by_value[write.value] <= expected
             for write in writes
             if write.invoked_ns <= cas.done_ns

@@ -17,6 +17,8 @@ from tests.chaos.selftest.checkers.refusal_stories import KILL, check, verdict_w
         ("0-6 put a 1 | 4-5 cas b 1 fail | 8-9 get a 1 final", "ok"),
         ("0-1 put a 1 | 2-3 delete - 2 | 4-5 cas b 1 fail | 8-9 get - 0 final", "ok"),
         ("0-1 put a 1 | 4-5 cas b 1 fail | 6-7 delete - 2 | 8-9 get - 0 final", "violation"),
+        ("0-1 put a 1 | 4-5 cas b 0 fail | 6-7 delete - 2 | 8-9 get - 0 final", "ok"),
+        ("0-1 put a 1 | 2-3 delete - 2 | 4-5 cas b 0 fail | 8-9 get - 0 final", "violation"),
     ],
 )
 def test_a_compare_and_set_on_the_current_version_is_not_refused(story, verdict):
