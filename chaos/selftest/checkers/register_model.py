@@ -114,22 +114,27 @@ def find_wrong_refusals(operations: list[Operation]) -> Iterator[Operation]:
     This covers services such as S3, whose refusal does not report the version and so takes no part in the search.
     """
     successes = [operation for operation in operations if operation.type == "ok"]
-    # A delete has no value, so it always counts as a write that may have replaced the expected version.
     version_by_value = {op.value: op.version or ABSENT_VERSION for op in successes if op.value is not None}
     writes = [operation for operation in operations if operation.is_write and operation.type != "fail"]
     deletes = [write for write in writes if write.f == "delete" and not has_found_nothing(write)]
+
+    def version_of(write: Operation) -> int | None:
+        return write.version if write.value is None else version_by_value.get(write.value)
+
     for cas in operations:
         if cas.f != "cas" or cas.error != Code.CONDITION_FAILED.name:
             continue
         expected = cas.expected or ABSENT_VERSION
-        sightings = [success for success in successes if success.version == expected]
+        sightings = [success for success in successes if success.version == expected and success not in deletes]
         was_current = expected == ABSENT_VERSION or any(seen.done_ns < cas.invoked_ns for seen in sightings)
         later = [seen for seen in sightings if seen.invoked_ns > cas.done_ns]
+        current_since = expected  # the version of the write that brought about the expected state
         if expected == ABSENT_VERSION:  # Unlike a version, absence can return.
+            current_since = max((d.version or 0 for d in deletes if d.done_ns < cas.invoked_ns), default=expected)
             pending = [delete for delete in deletes if delete.type == "info" or delete.done_ns >= cas.invoked_ns]
             later = [seen for seen in later if all(delete.invoked_ns > seen.done_ns for delete in pending)]
         stayed_current = bool(later) or all(
-            write.value in version_by_value and version_by_value[write.value] <= expected
+            (version := version_of(write)) is not None and version <= current_since
             for write in writes
             if write.invoked_ns <= cas.done_ns
         )
