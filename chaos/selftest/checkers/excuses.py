@@ -12,6 +12,7 @@ from functools import cached_property
 
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_fault_periods
+from tenfold.chaos.selftest.checkers.fault_reach import damages_only_blobs
 from tenfold.chaos.selftest.checkers.leaders import lag_intervals
 from tenfold.chaos.selftest.history import NEVER_NS, History
 
@@ -72,7 +73,7 @@ class Excuses:
             for period in self._during(first_ns, last_ns)
         )
 
-    def is_damaged(self, node: str, first_ns: int, last_ns: int) -> bool:
+    def is_damaged(self, node: str, first_ns: int, last_ns: int, *, counts_blob_files: bool) -> bool:
         """Return whether a fault had damaged the node's files within the interval, and they were not yet repaired.
 
         Damage may be recorded after the kill with which it began, and a step without an effect waits for its repair.
@@ -83,7 +84,8 @@ class Excuses:
                 continue
             step = period.step
             began_ns = period.start_ns if step.noun else began_ns
-            is_damage = bool(step.effects & Effect.DAMAGES_FILES) or (is_damage and not step.effects)
+            if step.effects:
+                is_damage = Effect.DAMAGES_FILES in step.effects and (counts_blob_files or not damages_only_blobs(step))
             if is_damage and began_ns <= last_ns and first_ns <= end_ns:
                 return True
         return False

@@ -219,7 +219,11 @@ def _witness(event: Event, raised: Raised, service: str) -> Witness:
 def _find_causes(history: History, excuses: Excuses, exception: Event, service: str) -> Causes:
     # An exception without a time can have been logged at any moment of the run.
     first_ns, last_ns = exception.occurred_ns or 0, exception.occurred_ns or exception.time
-    damaged = _find_damaged_nodes(history, last_ns, counts_blob_files=service in ("", BLOB_SERVICE))
+    counts_blob_files = service in ("", BLOB_SERVICE)
+    damaged = _find_damaged_nodes(history, last_ns, counts_blob_files=counts_blob_files)
+    is_damaged = any(
+        excuses.is_damaged(node, first_ns, last_ns, counts_blob_files=counts_blob_files) for node in damaged
+    )
     has_found_damage = any(
         event.f == QUARANTINED and event.node in damaged
         for event in history.cluster_events
@@ -229,7 +233,7 @@ def _find_causes(history: History, excuses: Excuses, exception: Event, service: 
         has_node_fault=excuses.has_any_node_fault(first_ns, last_ns),
         has_client_fault=excuses.has_any_worker_fault(first_ns, last_ns),
         damaged_nodes=damaged,
-        has_unrepaired_damage=has_found_damage or any(excuses.is_damaged(node, first_ns, last_ns) for node in damaged),
+        has_unrepaired_damage=has_found_damage or is_damaged,
     )
 
 

@@ -176,6 +176,16 @@ REFILL = "10 invoke kill, 11 ok kill, 12 invoke restart, 13 ok restart, 14 invok
     ],
 )
 def test_damage_explains_an_internal_error_only_until_it_is_repaired(steps, logged_s, quarantined, result):
+    assert result_of_internal_error(steps, logged_s, quarantined) == result
+
+
+@pytest.mark.parametrize(("service", "result"), [("blob", "held"), ("queue", "violated")])
+def test_damaged_blob_files_do_not_revive_the_excuse_of_a_repaired_log(service, result):
+    steps = f"{CORRUPTION}, 58 invoke lose-chunks, 59 ok lose-chunks"
+    assert result_of_internal_error(steps, 60, service=service) == result
+
+
+def result_of_internal_error(steps, logged_s, quarantined="", service=""):
     words = (step.split() for step in steps.split(", "))
     faults = [Event(0, int(second) * 10**9, NEMESIS, kind, name, node="n2") for second, kind, name in words]
     history = History(make_header(1, {}, {}), [], faults, 90 * 10**9)
@@ -185,8 +195,8 @@ def test_damage_explains_an_internal_error_only_until_it_is_repaired(steps, logg
         at("info", "quarantined", node=quarantined),
         at("ok", "log-read", node="n1"),
     ]
-    (row,), _ = check_exceptions(history, lambda package: "")
-    assert row.result == result
+    (row,), _ = check_exceptions(history, lambda package: service)
+    return row.result
 
 
 @pytest.mark.parametrize(
