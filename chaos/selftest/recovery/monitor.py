@@ -116,8 +116,8 @@ class RecoveryMonitor:
         except ShardsLost as error:
             self._recorder.record(CLUSTER, "fail", LOST_FOR_GOOD, note=str(error))
         except NotConverged as error:
-            record = partial(self._recorder.record, CLUSTER, "fail", CONVERGED, note=error.problem)
-            for shard, nodes in error.needed_nodes.items():
-                record(shard=shard, needed_nodes=nodes)
-            if not error.needed_nodes:
-                record()
+            record = partial(self._recorder.record, CLUSTER, "fail", CONVERGED)
+            for shard, stuck in error.stuck_shards.items():
+                record(shard=shard, needed_nodes=stuck.needed_nodes, note=stuck.problem)
+            if not error.stuck_shards:
+                record(note=error.problem)

@@ -89,7 +89,23 @@ async def test_a_failure_names_the_nodes_of_each_shard_that_has_not_recovered():
     with pytest.raises(NotConverged) as failure:
         await wait_until_converged(cluster, TIMEOUT_S)
     nodes = {shard.id: sorted(replica.node for replica in shard.replicas) for shard in cluster.map.shards}
-    assert failure.value.needed_nodes == {shard: names for shard, names in nodes.items() if "n4" in names} != nodes
+    needed_nodes = {shard: stuck.needed_nodes for shard, stuck in failure.value.stuck_shards.items()}
+    assert needed_nodes == {shard: names for shard, names in nodes.items() if "n4" in names} != nodes
+
+
+async def test_each_shard_is_explained_by_its_own_replicas():
+    class TwoLagging(RecoveringCluster):
+        def _reply(self, node):
+            reply = super()._reply(node)
+            for replica in reply.replicas:
+                if (node, replica.shard) == ("n2", 2):
+                    replica.applied_index = 10
+            return reply
+
+    with pytest.raises(NotConverged) as failure:
+        await wait_until_converged(TwoLagging(nothing), TIMEOUT_S)
+    problems = {shard: stuck.problem for shard, stuck in failure.value.stuck_shards.items()}
+    assert problems == {1: "n4 has not caught up", 2: "n2 has not caught up"}
 
 
 async def test_a_crashed_node_is_not_waited_for_unless_it_runs_again():
