@@ -6,13 +6,12 @@ import asyncio
 from collections.abc import Sequence
 from random import Random
 
-from tenfold.chaos.base.convergence import wait_until_converged
 from tenfold.chaos.nemesis.effects import Effect, Step
 from tenfold.chaos.nemesis.entry import Entry
 from tenfold.chaos.nemesis.fault import DelayFault, NodeFault, RuleFault
 from tenfold.chaos.nemesis.faults.process import Kill
 from tenfold.chaos.nemesis.file_damage import damage_directory
-from tenfold.chaos.nemesis.schedules.rounds import LEAD_IN_S, STEP_TIMEOUT_S, FaultRounds
+from tenfold.chaos.nemesis.schedules.rounds import LEAD_IN_S, FaultRounds
 from tenfold.chaos.nemesis.target import Target
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.faults.parameters import Parameter, ValueType
@@ -125,7 +124,7 @@ class DiskLosses(FaultRounds):
         async with self._restoring_files(node):
             await self._steps.run("kill", node, self._cluster.destroy(node), note=WIPED_NOTE)
             await self._steps.run("restart", node, self._cluster.restart(node))
-            await self._steps.run("refill", node, wait_until_converged(self._cluster, STEP_TIMEOUT_S))
+            await self._steps.run("refill", node, self._wait_until_converged())
 
 
 class Wipe(Kill):

@@ -11,13 +11,12 @@ from collections.abc import Iterator, Sequence
 from itertools import cycle
 from random import Random
 
-from tenfold.chaos.base.convergence import wait_until_converged
 from tenfold.chaos.base.situations import Situation
 from tenfold.chaos.nemesis.effects import Effect, Step
 from tenfold.chaos.nemesis.failover import Failover, prepare_moment
 from tenfold.chaos.nemesis.fault import Fault
 from tenfold.chaos.nemesis.faults.process import Kill
-from tenfold.chaos.nemesis.schedules.rounds import LEAD_IN_S, STEP_TIMEOUT_S, FaultRounds
+from tenfold.chaos.nemesis.schedules.rounds import LEAD_IN_S, FaultRounds
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.local.power import cut_power, power_cut_mode
@@ -71,7 +70,7 @@ class MassKills(FaultRounds):
             await asyncio.sleep(LEAD_IN_S)
         nodes = sorted(self._random.sample(self._cluster.nodes, next(self._victim_counts)))
         await self._kill_and_restart(nodes)
-        await wait_until_converged(self._cluster, STEP_TIMEOUT_S)
+        await self._wait_until_converged()
         for node in nodes:
             self._steps.record_recovery(node)
 

@@ -10,7 +10,6 @@ import asyncio
 from contextlib import suppress
 from itertools import permutations
 
-from tenfold.chaos.base.convergence import wait_until_converged
 from tenfold.chaos.nemesis.effects import Step
 from tenfold.chaos.nemesis.fault import Fault
 from tenfold.chaos.nemesis.faults.network import WITH_CLIENTS
@@ -84,7 +83,7 @@ class ZoneOutages(FaultRounds):
         finally:
             await self._steps.run_on_all(WITH_CLIENTS.undo_step, nodes, partition.remove())
             note_reconnection()
-        await wait_until_converged(cluster, STEP_TIMEOUT_S)
+        await self._wait_until_converged()
         for node in nodes:
             self._steps.record_recovery(node)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Container, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING, Protocol
 
@@ -69,6 +69,8 @@ class FaultRounds:
     """Whether a workload uses more than the core services, which may fail over more slowly."""
     must_end: Callable[[], bool] = staticmethod(lambda: False)
     """Returns whether no further round may start."""
+    crashed_nodes: Container[str] = ()
+    """The nodes that have crashed so far. A round does not wait for one that is down."""
 
     @classmethod
     def has_begun_with(cls, step: str, note: str | None, joint_fault: str | None) -> bool:
@@ -128,6 +130,9 @@ class FaultRounds:
         """Start killed nodes, and wait until the cluster is healthy."""
         for node in nodes:
             await self._steps.run("restart", node, self._cluster.restart(node))
-        await wait_until_converged(self._cluster, STEP_TIMEOUT_S)
+        await self._wait_until_converged()
         for node in nodes:
             self._steps.record_recovery(node)
+
+    async def _wait_until_converged(self) -> None:
+        await wait_until_converged(self._cluster, STEP_TIMEOUT_S, self.crashed_nodes)

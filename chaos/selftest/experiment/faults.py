@@ -143,6 +143,7 @@ class FaultPhase:
         rounds.zone_holders = next((load for load in self.workloads if isinstance(load, ZoneHolders)), None)
         rounds.has_extensions = not set(options.workloads).issubset(CORE_SERVICES)
         rounds.must_end = self.must_end.is_set
+        rounds.crashed_nodes = self.monitor.crashed_nodes
         effects = step_named(rounds.evidence).effects
         await run_together(workload.before_rounds(effects) for workload in self.workloads)
         plain_rounds = partial(_run_plain_rounds, rounds, options.rounds or 1)
@@ -183,7 +184,7 @@ class FaultPhase:
             await run_together([timeline.run(), schedule.run(plan, duration_s)])
             await schedule.settle()
         if options.timeline:  # It may have destroyed a shard, which this reports without waiting for a timeout.
-            await wait_until_converged(self.cluster, HEAL_TIMEOUT_S)
+            await wait_until_converged(self.cluster, HEAL_TIMEOUT_S, self.monitor.crashed_nodes)
             await timeline.settle()
         if options.has_random_faults and not options.is_quick:
             self.progress(next(phases))

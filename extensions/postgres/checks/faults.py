@@ -11,10 +11,10 @@ from contextlib import suppress
 
 import psutil
 
-from tenfold.chaos.base.convergence import RecoveryError, wait_until_converged
+from tenfold.chaos.base.convergence import RecoveryError
 from tenfold.chaos.nemesis.effects import Effect, Step
 from tenfold.chaos.nemesis.fault import Fault
-from tenfold.chaos.nemesis.schedules.rounds import STEP_TIMEOUT_S, FaultRounds
+from tenfold.chaos.nemesis.schedules.rounds import FaultRounds
 from tenfold.cluster.local.process import descendants, send
 
 FILL_BUFFERS_AND_WAIT = "select pg_logical_emit_message(true, 'chaos', repeat('-', 1000000)), pg_sleep(2)"
@@ -48,7 +48,7 @@ class LaggingStandbyRounds(FaultRounds):
             for process in standby_processes:
                 send(process, signal.SIGCONT)
         await self._steps.run("restart", primary, cluster.restart(primary))
-        await wait_until_converged(cluster, STEP_TIMEOUT_S)
+        await self._wait_until_converged()
         self._steps.record_recovery(primary)
 
     async def _find_primary(self) -> str:

@@ -11,9 +11,10 @@ from unittest.mock import AsyncMock, Mock, call
 
 import pytest
 
-from tenfold.chaos.base.convergence import RecoveryError
+from tenfold.chaos.base.convergence import NodeCrashed, RecoveryError
 from tenfold.chaos.nemesis.faults import outages, process
 from tenfold.chaos.nemesis.faults.process import RollingRestarts
+from tenfold.chaos.nemesis.schedules.rounds import FaultRounds
 from tenfold.chaos.selftest.history import Recorder, make_header, read_history
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.faults.rule import Rule
@@ -65,7 +66,7 @@ def test_a_step_that_fails_or_hangs_is_raised_and_recorded(
 def test_after_all_nodes_were_down_one_starts_first_unless_the_run_is_brief(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_brief: bool, restarts: list[Any]
 ) -> None:
-    monkeypatch.setattr(outages, "wait_until_converged", AsyncMock())
+    monkeypatch.setattr(FaultRounds, "_wait_until_converged", AsyncMock())
     cluster = AsyncMock(nodes=["n1", "n2", "n3"])
     with Recorder(tmp_path / "h", make_header(1, {}, {})) as recorder:
         rounds = outages.MassKills(cluster, recorder)
@@ -94,7 +95,7 @@ def test_the_first_power_cut_meets_slow_syncs_and_the_old_leader_returns_after_t
         steps.append("cut")
         return 0
 
-    monkeypatch.setattr(outages, "wait_until_converged", AsyncMock())
+    monkeypatch.setattr(FaultRounds, "_wait_until_converged", AsyncMock())
     monkeypatch.setattr(outages, "cut_power", cut_power)
     monkeypatch.setattr(outages.PowerCuts, "_nodes_sync", True)
     cluster = AsyncMock(nodes=["n1", "n2", "n3"], launcher=Mock(), leaders=leaders, faults=Mock(add=add_rule))
@@ -105,3 +106,13 @@ def test_the_first_power_cut_meets_slow_syncs_and_the_old_leader_returns_after_t
         rounds.pending_sync_probes = AsyncMock(wanted_shards=[1])
         virtual_time.run(rounds.run(0.0, rounds=2))
     assert steps[:-1] == [("slow-disk", ("n1", "n3")), "cut", ("n1",), ("n3",), "elected", ("n2",), "cut"]
+
+
+def test_a_round_does_not_wait_for_a_node_that_has_crashed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(outages.MassKills, "_kill_and_restart", AsyncMock())
+    cluster: Any = FakeCluster()
+    cluster.up.discard("n4")
+    with Recorder(tmp_path / "h", make_header(1, {}, {})) as recorder, pytest.raises(NodeCrashed, match="n4"):
+        rounds = outages.MassKills(cluster, recorder)
+        rounds.crashed_nodes = {"n4"}
+        virtual_time.run(rounds.run(0.0))
