@@ -386,13 +386,14 @@ class DeliveryWorkload(BaseWorkload):
         consumer = self._new_client(lane, self._channels[0], "end")
         deadline = loop.time() + DRAIN_TIMEOUT_S
         progressed_at = loop.time()
-        acknowledged = len(lane.acknowledged)
+        received: set[str] = set()  # An item that an earlier consumer failed to acknowledge is new here.
+        received_count = 0
         hidden_s_max = HIDDEN_MARGIN * max(self._options.hidden_ms) / 1000
         has_more, proves_loss = True, False
         futile_s: defaultdict[str, float] = defaultdict(float)  # since the last progress, by the kind of stall
         while has_more or (lane.has_missing_items and not proves_loss):
-            if len(lane.acknowledged) > acknowledged:
-                acknowledged = len(lane.acknowledged)
+            if len(received) > received_count:
+                received_count = len(received)
                 progressed_at = loop.time()
                 futile_s.clear()
             elif loop.time() > progressed_at + STALL_TIMEOUT_S:
@@ -404,6 +405,7 @@ class DeliveryWorkload(BaseWorkload):
             # Polling an empty queue may take a second, so the dead-letter queue comes last.
             if lane.guarantees.has_dead_letters and batch.is_empty_reply:
                 batch = await self._consume_batch(consumer, dead_letters=True, final=True)
+            received.update(batch.receipts)
             if has_more := not batch.is_empty_reply:
                 deadline = max(deadline, loop.time() + hidden_s_max)
             await asyncio.sleep(0 if has_more else DRAIN_POLL_S)

@@ -95,11 +95,28 @@ async def test_only_failed_or_late_requests_excuse_final_reads_that_get_nowhere(
     assert check.result.verdict != "ok" and "not drained" in check.undecided[0]
 
 
-async def check_final_reads(path, channel):
+@pytest.mark.parametrize(("copies", "has_stalled"), [(1, False), (1000, True)])
+async def test_a_backlog_of_earlier_deliveries_is_no_endless_redelivery(tmp_path, copies, has_stalled):
+    """Consumers have received all items before, but their acknowledgements have failed."""
+    items = [f"0-0.{number}" for number in range(1, 120)]
+    backlog = [item for item in items for _ in range(copies)]
+
+    async def receive(lane, count, hidden_ms, *, deadline_s):
+        await advance_time(0.3)
+        return {backlog.pop(): None} if backlog else {}
+
+    channel = ScriptedChannel({}, 0)
+    channel.receive = receive
+    check = await check_final_reads(tmp_path / "history", channel, received_before=items)
+    assert any("kept returning" in text for text in check.violations) == has_stalled
+
+
+async def check_final_reads(path, channel, received_before=()):
     with Recorder(path, make_header(1, {}, {})) as recorder:
         context = WorkloadContext(recorder, [ClientSlot(None, start_task)], 1, 1, 1000.0)
         workload = DeliveryWorkload(context, lambda client: channel, DeliveryOptions(hidden_ms=(1500,)))
         await workload.open()
-        await workload._send_batch(workload._new_client(workload._lanes[0], channel, 0), ["0-0.1"])
+        await workload._send_batch(workload._new_client(workload._lanes[0], channel, 0), received_before or ["0-0.1"])
+        workload._lanes[0].acknowledged.update(received_before)
         await workload.read_back()
     return check_delivery(read_history(path), path)
