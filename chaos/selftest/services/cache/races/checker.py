@@ -33,6 +33,7 @@ from tenfold.chaos.selftest.services.cache.races.databases import (
     CACHE_PUTS,
     CACHE_READS,
     DELETES,
+    IN_TRANSACTION,
     NATIVE_FORMS,
     PUTS,
     READS,
@@ -183,6 +184,8 @@ def _describe(operation: Operation) -> str:
         action = f"the key was deleted in the {place}"
     if is_native:
         action += " through the native protocol"
+    if operation.argument == IN_TRANSACTION:
+        action += " in a transaction"
     return f"{action} at {shown_s(operation.invoked_ns):.3f} s"
 
 

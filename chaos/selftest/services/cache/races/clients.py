@@ -27,6 +27,7 @@ from tenfold.chaos.selftest.services.cache.races.databases import (
     CACHE_PUT,
     CACHE_READS,
     DELETES,
+    IN_TRANSACTION,
     NATIVE_DELETE,
     NATIVE_FORMS,
     NATIVE_GET,
@@ -265,7 +266,10 @@ class _Caller:
         if self.is_native:
             f = NATIVE_FORMS.get(f, f)
         work = self._execute(f, "{" + key + "}", value.encode().ljust(VALUE_BYTES))
-        completion = await self._process.call(f, key, work, value=value or None, shard=self._shard, final=final)
+        argument = IN_TRANSACTION if f in STORE_WRITES and self.uses_transaction else None
+        completion = await self._process.call(
+            f, key, work, value=value or None, argument=argument, shard=self._shard, final=final
+        )
         return completion.fields if completion.type == "ok" else None
 
     async def _execute(self, f: str, key: str, value: bytes) -> EventFields:

@@ -27,6 +27,8 @@ READS = (*CACHE_READS, STORE_GET)
 PUTS = (*CACHE_PUTS, STORE_PUT)
 DELETES = (CACHE_DELETE, NATIVE_DELETE, STORE_DELETE)
 STORE_WRITES = (STORE_PUT, STORE_DELETE)
+IN_TRANSACTION = "transaction"
+"""The `argument` of a write to the store that was made in a transaction."""
 OPERATIONS = (*READS, *PUTS, *DELETES)
 
 WRITE_BACK_S_MAX = 10.0

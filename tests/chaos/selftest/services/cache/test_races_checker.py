@@ -85,3 +85,13 @@ def test_writes_that_do_not_overlap_are_no_race():
 def test_the_evidence_of_coherence_counts_the_reads_during_a_write(script, ending):
     (row,) = (row for row in check("through", script).guarantees if row.name == "coherent")
     assert row.result == "held" and row.evidence.endswith(ending)
+
+
+def test_an_explanation_names_the_transaction_that_wrote_to_the_store():
+    steps = [("cache-put", "a", None), ("store-put", "b", "transaction"), ("cache-get", "a", None)]
+    operations = [
+        Operation(1, f, "through/1", "ok", 0, 0, 10 * step, 10 * step + 9, value, argument=argument)
+        for step, (f, value, argument) in enumerate(steps)
+    ]
+    (violation,) = check_races(History(make_header(1, {}, {}), operations, [], 0), Path()).violations
+    assert "'b' was written to the store in a transaction" in violation
