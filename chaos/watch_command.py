@@ -32,6 +32,7 @@ from tenfold.client.cli.lookup import connect
 from tenfold.client.cli.output import USAGE_ERROR_CODES, Exit, Failure, Output, discard_output, fail, note
 from tenfold.client.core.tasks import cancel_and_wait
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.open_files import raise_open_file_limit
 
 HISTORY = "history.jsonl"
 REPORT = "report.md"
@@ -43,6 +44,7 @@ async def watch(
     directory: Path, duration_s: float | None, out: Path | None, output: Output, *, for_dashboard: bool
 ) -> int:
     """Watch the cluster until the time is over or a signal arrives, and return the exit code."""
+    raise_open_file_limit()
     screen = sys.stderr if output.json_wanted and not for_dashboard else sys.stdout
     async with AsyncExitStack() as stack:
         watcher = await _start(stack, directory, for_dashboard=for_dashboard)

@@ -1,7 +1,10 @@
 """The directory in which `tenfold chaos watch` leaves its results."""
 
+import os
+import resource
 import shutil
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -9,6 +12,7 @@ from tenfold.chaos import watch_command
 from tenfold.chaos.selftest.history import read_history
 from tenfold.chaos.watch.journal import Journal
 from tenfold.client.cli.output import Exit, Failure
+from tenfold.cluster.errors import TenfoldError
 
 
 def idle_watcher(seed):
@@ -29,3 +33,15 @@ def test_a_history_that_cannot_be_written_does_not_give_the_exit_code_of_a_viola
     with pytest.raises(Failure, match="there is no verdict") as raised:
         watch_command._write_history(idle_watcher(1), results)
     assert raised.value.code == Exit.UNKNOWN
+
+
+async def test_a_watcher_raises_its_limit_on_open_files_before_it_connects(tmp_path):
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    low = len(os.listdir("/proc/self/fd")) + 100
+    resource.setrlimit(resource.RLIMIT_NOFILE, (low, limits[1]))
+    try:
+        with pytest.raises((Failure, TenfoldError)):  # The directory has no cluster.
+            await watch_command.watch(tmp_path, None, None, Mock(), for_dashboard=False)
+        assert resource.getrlimit(resource.RLIMIT_NOFILE)[0] > low
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, limits)
