@@ -20,7 +20,7 @@ from tests.chaos.selftest.checkers.refusal_stories import KILL, check, verdict_w
         ("0-1 put a 1 | 4-5 cas b 0 fail | 6-7 delete - 2 | 8-9 get - 0 final", "ok"),
         ("0-1 put a 1 | 2-3 delete - 2 | 4-5 cas b 0 fail | 8-9 get - 0 final", "violation"),
         ("0-1 put a 1 | 2-3 delete - 2 | 4-5 put c 3 | 6-7 cas b 3 fail | 8-9 put d 4", "violation"),
-        ("0-1 put a 1 | 2- delete - | 4-5 put c 3 | 6-7 cas b 3 fail | 8-9 put d 4", "ok"),
+        ("0-1 put a 1 | 2- delete - | 4-5 put c 3 | 6-7 cas b 3 fail | 8-9 put d 4 | 10-11 get d 4 final", "ok"),
         ("0-1 put a 1 | 2-3 delete - 2 | 4-5 cas b 0 fail | 6-7 put c 3 | 8-9 get c 3 final", "violation"),
         ("0-1 put a 1 | 2-5 delete - 2 | 4-5 cas b 0 fail | 6-7 put c 3 | 8-9 get c 3 final", "ok"),
         ("0-1 put a 1 | 2-3 delete - 2 | 4-5 cas b 2 fail | 8-9 get - 0 final", "ok"),
