@@ -8,6 +8,7 @@ from tenfold.chaos.selftest.bugs.catalogue import CATALOGUE
 from tenfold.chaos.selftest.bugs.patch import inject_bug
 from tenfold.chaos.selftest.sim.bug_seeds import Record, read_records
 from tenfold.chaos.selftest.sim.commands.bugs import case_for
+from tenfold.chaos.selftest.sim.commands.settings import fault_names
 from tenfold.chaos.selftest.sim.faults.schedule import expand_groups
 from tenfold.chaos.selftest.sim.run import Options, Run, run_seed
 
@@ -37,7 +38,7 @@ def find_bug(bug, duration_s, seeds, workload="", faults="", because="", unless=
     with these options.
     """
     planted = CATALOGUE[bug]
-    kinds = expand_groups((faults or planted.faults).split(","))
+    kinds = expand_groups(fault_names(faults or planted.faults))
     options = Options(0, duration_s=duration_s, kinds=kinds, workload=workload or planted.workload)
     recorded = read_records().get(bug, Record()).seed if options == case_for(0, planted).options else None
     with inject_bug(planted):

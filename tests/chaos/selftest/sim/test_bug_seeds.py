@@ -8,6 +8,7 @@ from tenfold.chaos.selftest.sim import bug_seeds
 from tenfold.chaos.selftest.sim.bug_seeds import Record, read_records, write_records
 from tenfold.chaos.selftest.sim.case import Case
 from tenfold.chaos.selftest.sim.commands import bugs
+from tenfold.chaos.selftest.sim.faults.schedule import ALL_KINDS
 from tenfold.chaos.selftest.sim.oracles.failures import FailureKind
 from tenfold.chaos.selftest.sim.run import SeedResult
 
@@ -25,6 +26,11 @@ def baseline():
 def test_the_recorded_seed_finds_its_bug(name, baseline):
     finding = bugs.try_recorded_seed(CATALOGUE[name], read_records().get(name, Record()), baseline)
     assert not finding.stale, f"run `tenfold sim bugs --record --only {name}`"
+
+
+def test_every_bug_is_searched_for_with_faults_that_exist():
+    kinds = {kind for bug in CATALOGUE.values() for kind in bugs.case_for(1, bug).options.kinds}
+    assert kinds <= ALL_KINDS.keys()
 
 
 @pytest.fixture
