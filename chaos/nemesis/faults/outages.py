@@ -86,10 +86,15 @@ class MassKills(FaultRounds):
 
     async def _restart(self, nodes: Sequence[str]) -> None:
         if len(nodes) == len(self._cluster.nodes) > 1 and not self.is_brief:
-            first, *nodes = nodes
-            await self._cluster.restart(first)
-            await asyncio.sleep(HEAD_START_S)
-        await self._cluster.restart(*nodes)
+            await self._restart_one_first(nodes)
+        else:
+            await self._cluster.restart(*nodes)
+
+    async def _restart_one_first(self, nodes: Sequence[str]) -> None:
+        first, *others = nodes
+        await self._cluster.restart(first)
+        await asyncio.sleep(HEAD_START_S)
+        await self._cluster.restart(*others)
 
     async def _take_down(self, nodes: Sequence[str]) -> str:
         """Inject the fault, and return a note on what it did."""
@@ -141,7 +146,10 @@ class PowerCuts(MassKills):
         cut = self._cut_during_syncs(nodes, failover)
         note = await self._steps.run_on_all("kill", nodes, cut, joint_fault=self.evidence)
         self._steps.record_joint_fault(self.evidence, nodes, note)
-        await self._steps.run_on_all("restart", nodes, self._restart_leader_last(nodes, failover))
+        followers = [node for node in nodes if node != failover.node]
+        await self._steps.run_on_all("restart", followers, self._restart_one_first(followers))
+        await failover.wait_for_successors(cluster)
+        await self._steps.run("restart", failover.node, cluster.restart(failover.node))
 
     async def _cut_during_syncs(self, nodes: Sequence[str], failover: Failover) -> str:
         followers = tuple(node for node in nodes if node != failover.node)
@@ -152,14 +160,6 @@ class PowerCuts(MassKills):
             note = await self._take_down(nodes)
         failover.note_injection()
         return f"{note}; syncs took {delay_s:g} s except on the leader {failover.node}, which returns last"
-
-    async def _restart_leader_last(self, nodes: Sequence[str], failover: Failover) -> None:
-        first, *others = (node for node in nodes if node != failover.node)
-        await self._cluster.restart(first)
-        await asyncio.sleep(HEAD_START_S)
-        await self._cluster.restart(*others)
-        await failover.wait_for_successors(self._cluster)
-        await self._cluster.restart(failover.node)
 
     async def _take_down(self, nodes: Sequence[str]) -> str:
         launcher = self._cluster.launcher

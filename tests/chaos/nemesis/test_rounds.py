@@ -106,6 +106,8 @@ def test_the_first_power_cut_meets_slow_syncs_and_the_old_leader_returns_after_t
         rounds.pending_sync_probes = AsyncMock(wanted_shards=[1])
         virtual_time.run(rounds.run(0.0, rounds=2))
     assert steps[:-1] == [("slow-disk", ("n1", "n3")), "cut", ("n1",), ("n3",), "elected", ("n2",), "cut"]
+    restarts = [(event.type, event.node) for event in read_history(tmp_path / "h").faults if event.f == "restart"]
+    assert restarts[2:6] == [("ok", "n1"), ("ok", "n3"), ("invoke", "n2"), ("ok", "n2")], "only n2 counts as down"
 
 
 def test_a_round_does_not_wait_for_a_node_that_has_crashed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
