@@ -102,13 +102,13 @@ class Congestion:
         if ticks >= LATE_TICKS_MIN and self._peers.is_large_cluster:
             self._warn_awake_replicas(ticks)
 
-    def note_apply_backlog(self, elapsed_s: float) -> None:
+    def note_apply_backlog(self, elapsed_s: float, ticks: int = 0) -> None:
         """Handle entries that still wait, `elapsed_s` after the start of the last slice of applying.
 
         Either that slice was slow, or the event loop is busy as well. The other nodes apply the same entries, so their
-        messages are late too.
+        messages are late too. The warning also covers `ticks` that are about to be delivered.
         """
         if elapsed_s * 1000 > self._limits.tick_ms:
             self._peers.liveness.note_congestion(self._peers.members())
             for replica in self._replicas:
-                replica.core.note_congestion(ticks=0)
+                replica.core.note_congestion(ticks)

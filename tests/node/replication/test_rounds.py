@@ -228,6 +228,18 @@ async def test_a_backlog_extends_the_timeouts_if_it_gets_less_than_a_slice_in_ea
     assert (core.congested_until > core.clock) == is_congested
 
 
+@pytest.mark.parametrize("has_backlog", [False, True])
+async def test_late_ticks_extend_the_timeouts_only_while_entries_wait(world, has_backlog):
+    await world.append(note_entry(b"note"))
+    if has_backlog:
+        world.pass_ticks(1)
+        world.loop.advance_ticks()  # The entries are now due, but no round runs.
+    world.pass_ticks(2 * world.limits.election_ticks_min)
+    world.loop.advance_ticks()
+    core = world.replica.core
+    assert (core.congested_until > core.clock) == has_backlog
+
+
 async def test_the_shards_that_are_behind_with_expiry_share_one_budget(world):
     sizes = []
     for replica in (world.replica, await world.add_replica(2)):
