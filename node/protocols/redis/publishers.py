@@ -51,6 +51,8 @@ class _Publisher:
     """Whether subscribers rely on it. They do not after it has ended or fallen silent, until it confirms again."""
     was_connected: bool
     """Whether its heartbeats had a connection at the last confirmation."""
+    incarnation: int | None = None
+    """Until its first confirmation, this identifies a process that was not known to have ended."""
     process: bytes | None = None
     has_link_broken: bool = False
     """Whether the link to it has failed since the last confirmation."""
@@ -103,12 +105,20 @@ class Publishers:
                 publisher.question = env.spawn(self._ask(node, publisher))
 
     def _first_impression(self, node: str) -> _Publisher:
-        """A node that has been silent for long has let its clients go, so a new subscriber misses nothing from it."""
+        """Judge a node by its heartbeats until it confirms. The last of them stands for a confirmation.
+
+        A long silence disconnects no new subscriber. That happens only if the silent node returns as another process.
+        """
         liveness = self._liveness
-        is_connected = liveness.is_connected(node)
-        may_have_clients = is_connected and liveness.silent_s(node) < liveness.thresholds.frozen_s
-        is_trusted = may_have_clients or bool(self._links.detours.relay_to(node))
-        return _Publisher(liveness.running_s(), is_trusted, is_connected and not liveness.is_overdue(node))
+        now = liveness.running_s()
+        incarnation = self._engine.env.peers.incarnation_of(node)
+        if self._links.detours.relay_to(node):
+            return _Publisher(now, is_trusted=True, was_connected=False, incarnation=incarnation)
+        if not liveness.is_connected(node):
+            return _Publisher(now, is_trusted=False, was_connected=False)
+        silent_s = liveness.silent_s(node)
+        is_trusted = silent_s < liveness.thresholds.frozen_s
+        return _Publisher(now - silent_s, is_trusted, was_connected=True, incarnation=incarnation)
 
     def _check(self, node: str, publisher: _Publisher) -> None:
         thresholds = self._liveness.thresholds
@@ -129,7 +139,7 @@ class Publishers:
         if publisher.question is not None:
             publisher.question.cancel()
         publisher.is_trusted = False
-        publisher.process = None
+        publisher.process = publisher.incarnation = None
         self._channels.disconnect_redirects_from(node)
 
     async def _ask(self, node: str, publisher: _Publisher) -> None:
@@ -140,9 +150,10 @@ class Publishers:
             return
         if process is None:
             return
-        if publisher.process not in (None, process):
+        incarnation = self._engine.env.peers.incarnation_of(node)
+        if publisher.process not in (None, process) or publisher.incarnation not in (None, incarnation):
             self._channels.disconnect_all()
-        publisher.process = process
+        publisher.process, publisher.incarnation = process, None
         publisher.confirmed_at = publisher.asked_at
         publisher.is_trusted = True
         publisher.was_connected = self._liveness.is_connected(node)

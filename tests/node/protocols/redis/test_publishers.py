@@ -127,6 +127,30 @@ async def test_a_node_that_stays_silent_disconnects_a_subscriber_only_once():
         assert await scene.survivors(second=second) == {"second"}
 
 
+@pytest.mark.parametrize("silent_s", [0.8, 2.2])
+async def test_a_subscriber_that_arrives_during_a_partition_is_disconnected_if_the_publisher_restarts(silent_s):
+    async with new_scene() as scene:
+        publisher = await scene.connect("n1")
+        scene.world.partition("n1")
+        await scene.world.advance_time(silent_s)
+        subscriber = await scene.connect("n3", "SUBSCRIBE news")
+        await publisher.exchange(words("PUBLISH news lost"))
+        scene.world.partition()
+        await restart(scene)
+        assert await scene.survivors(subscriber=subscriber) == set()
+
+
+@pytest.mark.parametrize("end", [stop, crash])
+async def test_a_subscriber_that_arrives_after_a_node_has_ended_stays_when_it_returns(end):
+    async with new_scene() as scene:
+        await end(scene)
+        await scene.world.advance_time(0.2)
+        subscriber = await scene.connect("n3", "SUBSCRIBE news")
+        await scene.world.start("n1")
+        await scene.world.start_engines()
+        assert await scene.survivors(subscriber=subscriber) == {"subscriber"}
+
+
 async def test_a_target_empties_its_cache_when_the_tracking_connection_ends():
     async with new_scene() as scene:
         target = await scene.connect("n3", "CLIENT ID")
