@@ -422,10 +422,12 @@ class ModelServer:
 
         Report a violation if the logs have diverged.
         """
-        target = self._target
+        target, run_id = self._target, primary._run_id
         if not await self.may_connect(target) or target != self._target:
             return False
-        self.connection = primary._run_id
+        if self._listening.get(target) is not primary or primary._run_id is not run_id:
+            return False  # The relay opens its connection first, so that has ended with the server.
+        self.connection = run_id
         # As in Raft, two logs that have the same record at one position agree up to there.
         primary_prefix = primary.log[: len(self.log)]
         has_same_last_record = primary_prefix[-1:] == self.log[-1:]  # Slices also work for an empty log.
