@@ -11,29 +11,19 @@ terminal's process group does not reach it.
 from __future__ import annotations
 
 import asyncio
-import atexit
 import contextlib
-import os
-import shutil
-import signal
 import subprocess
 import sys
-import time
 from collections.abc import Iterator, Mapping
 from enum import StrEnum
 from pathlib import Path
 
-import psutil
-
 from tenfold.cluster.local import node_command
-from tenfold.cluster.local import process as processes
 from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.local.temporary_directory import delete_when_unused
 
 WAIT_THEN_EXECUTE = 'read dismissal || exec "$@"'
 """Runs the chore unless a line arrives on stdin. A shell waits, because it starts fast and needs little memory."""
-POLL_S = 0.05
-EXIT_TIMEOUT_S = 30.0
-"""How long to wait for the cluster's processes. After that, the directory is deleted although they still run."""
 
 
 class CleanupAction(StrEnum):
@@ -48,21 +38,6 @@ class CleanupAction(StrEnum):
 def janitor(chore: CleanupAction, directory: Path) -> contextlib.AbstractContextManager[None]:
     """Have another process do the chore if this one dies within the block."""
     return run_after_death(__name__, chore, str(directory.resolve()))
-
-
-def delete_after_exit(directory: Path) -> None:
-    """Have another process delete a temporary cluster if it still exists when this one exits, and its nodes with it."""
-    owner_pid = os.getpid()
-
-    def hand_over() -> None:
-        if os.getpid() == owner_pid and directory.exists():  # A forked child inherits the handler.
-            command = [sys.executable, "-P", "-m", __name__, CleanupAction.DELETE, str(directory)]
-            null, environment = subprocess.DEVNULL, node_command.environment()
-            subprocess.Popen(
-                command, stdin=null, stdout=null, stderr=null, cwd="/", env=environment, start_new_session=True
-            )
-
-    atexit.register(hand_over)
 
 
 @contextlib.contextmanager
@@ -96,34 +71,12 @@ async def _heal(directory: Path) -> None:
         await cluster.close()
 
 
-def _delete(directory: Path) -> None:
-    """Wait for the processes that work in a temporary directory to exit, and delete it.
-
-    The kernel has already sent each its parent-death signal. A paused Postgres acts on that only once it runs again.
-    """
-    deadline = time.monotonic() + EXIT_TIMEOUT_S
-    while (survivors := _processes_in(directory)) and time.monotonic() < deadline:
-        for process in survivors:
-            processes.send(process, signal.SIGCONT)
-        time.sleep(POLL_S)
-    shutil.rmtree(directory, ignore_errors=True)
-
-
-def _processes_in(directory: Path) -> list[psutil.Process]:
-    """Return the processes whose working directory is `directory` or below it."""
-    return [
-        process
-        for process in psutil.process_iter(["cwd"])
-        if process.info["cwd"] and Path(process.info["cwd"]).is_relative_to(directory)
-    ]
-
-
 def main(chore: CleanupAction, directory: Path) -> None:
     """Do the chore, in the janitor's process."""
     if chore is CleanupAction.HEAL:
         asyncio.run(_heal(directory))
     else:
-        _delete(directory)
+        delete_when_unused(directory)
 
 
 if __name__ == "__main__":

@@ -38,6 +38,7 @@ from tenfold.cluster.local.rolling import Report, Restarted, RollingRestart
 from tenfold.cluster.local.snapshot import Snapshot, discard_snapshot, restore_snapshot, take_snapshot
 from tenfold.cluster.local.sql_superuser import choose_sql_superuser, warn_about_bypassed_policies
 from tenfold.cluster.local.startup import stopping_on_overload, wait_until_connected
+from tenfold.cluster.local.temporary_directory import delete_after_exit
 from tenfold.cluster.protocols import Login, ProtocolSettings, parse_service_names, update_settings
 from tenfold.cluster.proxy_exceptions import proxy_exceptions
 from tenfold.cluster.renamed import resolve_argument
@@ -310,8 +311,6 @@ class LocalCluster(MemberOperations, ClusterHandle):
     async def create(self) -> None:
         """Create the cluster's directory and settings, unless they exist. No node is started."""
         if self._needs_exit_handler:  # A REPL or a notebook seldom uses a `with` block.
-            from tenfold.cluster.local.janitor import delete_after_exit  # It imports this module.
-
             self._needs_exit_handler = False
             delete_after_exit(self.layout.root)
         if self.layout.exists():
