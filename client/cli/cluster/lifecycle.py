@@ -2,8 +2,8 @@
 
 The protocol endpoints are called `doors` in the `--json` output and in the cluster file, whose field names are stable.
 A `document` is what a command prints with `--json`. The shard map says which nodes hold each shard, and is stored in
-the metadata shard, an extra shard beside those for the data. The `driver` runs on that shard's leader and moves
-replicas between nodes. A cluster is remote if its nodes run on several hosts and are not managed by these commands.
+the metadata shard, an extra shard beside those for the data. A cluster is remote if its nodes run on several hosts and
+are not managed by these commands.
 
 Slow modules are imported inside the functions that need them, so that every command starts fast.
 """
@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tenfold.client.cli.cluster.limits_view import limits_document, limits_text
 from tenfold.client.cli.cluster.node_control import warn_about_killed, warn_about_start
 from tenfold.client.cli.cluster.options import (
     USUAL_REPLICAS_HELP,
@@ -32,35 +31,22 @@ from tenfold.client.cli.cluster.options import (
     shards_option,
 )
 from tenfold.client.cli.command import DEFAULT_DIRECTORY, Dir, command, definite_failures
-from tenfold.client.cli.layout import lay_out_table, terminal_width
+from tenfold.client.cli.layout import terminal_width
 from tenfold.client.cli.lookup import find_remote, is_default_cluster, require_local
 from tenfold.client.cli.output import Exit, Output, fail, note
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.formats.counts import format_count
 from tenfold.cluster.limits import DEFAULT
-from tenfold.cluster.node_address import NodeAddress
-from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX, SERVICE_NAMES
+from tenfold.cluster.protocols import SERVICE_NAMES
 
 if TYPE_CHECKING:
     from tenfold.cluster.handle import ClusterHandle
     from tenfold.cluster.local.local_cluster import LocalCluster
-    from tenfold.proto.gen import meta_pb2, node_pb2
 
 DEFAULT_NODES = 5
 DEFAULT_SHARDS = 12
 PROTOCOL_NAMES = ", ".join(SERVICE_NAMES)
-STATUS_QUERY_TIMEOUT_S = 1.0
-"""How long `status` waits for each optional part of its report, so that it also works on an unhealthy cluster."""
-VOLATILE_REDIS_WARNING = (
-    "Redis database 0 (REDIS_URL) is volatile: it loses keys when a node dies. "
-    "`tenfold cache configure 0 --write durable` makes it durable, and discards the keys that it holds now."
-)
-RECOVERY_HINT = "if a majority of a shard's nodes is lost for good, `tenfold recover` shows what can be saved"
-HOST_RECOVERY_HINT = f"{RECOVERY_HINT}; run it on a surviving host, after stopping `tenfold serve` there"
-HOST_DISAGREEMENT_HINT = (
-    "if such a shard stays unavailable, run `tenfold recover` on any host while the others still run; "
-    "it compares their copies, and names the host to recover on"
-)
+
 
 app = typer.Typer()
 
@@ -423,140 +409,10 @@ async def status(
 
     The first line begins with healthy, degraded, unavailable or down. The exit code is 0 in each case.
     """
-    from tenfold.client.cli.cluster import status_view as view
-    from tenfold.client.cli.cluster.health_line import describe_health
-    from tenfold.client.cli.cluster.outage_view import leaderless_shards, leaderless_text
-    from tenfold.cluster.faults.controller import Faults
-    from tenfold.cluster.local.lost_shards import describe_disagreements, explain_lost_shards, find_disagreements
-    from tenfold.cluster.local.node_client import current_leaders
+    from tenfold.client.cli.cluster.status_report import StatusReport
 
-    statuses = await cluster.status()
-    lost, disagreements = cluster.lost_shards(statuses), find_disagreements(node.reply for node in statuses)
-    shard_map = await _fetch_shard_map(cluster)
-    driver = await _fetch_move_status(cluster)
-    cluster_id = bytes.fromhex(cluster.settings.cluster_id)
-    responding = {node.node: NodeAddress(node.address, cluster_id, node.node) for node in statuses if node.reply}
-    async with Faults(responding, cluster.dial) as fault_table:  # Asking an unresponsive node would only add a delay.
-        faults = await fault_table.list()
-    definition = cluster.settings
-    leader_count = len(current_leaders(node.reply for node in statuses if node.reply is not None))
-    shard_count = definition.shards + 1  # including the metadata shard
-    members = view.member_states(shard_map) if shard_map is not None else {}
-    endpoints, unavailable = cluster.endpoints()
-    volatile_redis = await _has_volatile_redis(cluster) if leader_count and "redis" in endpoints else None
-    pending_reset = view.pending_reset_document(shard_map, statuses)
-    document = {
-        "dir": cluster.directory and str(cluster.directory),  # None if the cluster was found by its address
-        "cluster_id": definition.cluster_id,
-        "epoch": shard_map.epoch if shard_map is not None else None,
-        "shards": definition.shards,
-        "replication_factor": (shard_map or definition).replication_factor,
-        "led": leader_count,  # the number of shards that have a leader
-        "leaderless": shard_map and leaderless_shards(shard_map, statuses),
-        "lost_shards": [entry.shard for entry in lost],
-        "disagreements": [disagreement.to_document(shard) for shard, disagreement in disagreements.items()],
-        "ready": leader_count == shard_count and pending_reset is None and not lost,
-        "pending_reset": pending_reset,
-        "doors": endpoints,
-        **view.topology_document(shard_map),
-        "redis_volatile": volatile_redis,
-        "faults": [fault.to_document() for fault in faults],
-        **view.moves_document(driver),
-        "degraded_objects": view.degraded_objects_document(statuses),
-        "deliveries": view.deliveries_document(statuses),
-        "limits": limits_document(statuses),
-        "nodes": [view.node_document(node, members.get(node.node), statuses) for node in statuses],
-    }
-    if cluster.is_local and not any(node.pid for node in statuses):
-        headline = (
-            f"down: no node is running; start the cluster with `tenfold up --dir {quote(str(cluster.directory))}`"
-        )
-        health = []
-    else:
-        outages, concerns = view.list_problems(document)
-        states = view.unusual_states(statuses, members)
-        headline = describe_health(
-            statuses, shard_map, definition.shards, unusual_states=states, outages=outages, concerns=concerns
-        )
-        health = [
-            *view.pending_reset_text(pending_reset),
-            *view.moves_text(driver),
-            *(view.stalls_text(statuses) if verbose else ()),
-            *view.degraded_objects_text(statuses),
-            *view.deliveries_text(statuses),
-            *limits_text(statuses, verbose=verbose),
-            *view.faults_text(faults),
-            *(leaderless_text(shard_map, statuses) if shard_map is not None else ()),
-            *describe_disagreements(disagreements),
-        ]
-        if lost:
-            health.append(explain_lost_shards(lost))
-        elif disagreements and not cluster.is_local:  # A damaged leader may still count as one.
-            health.append(HOST_DISAGREEMENT_HINT)
-        elif leader_count < shard_count:
-            health.append(RECOVERY_HINT if cluster.is_local else HOST_RECOVERY_HINT)
-    setup = (view.endpoints_text if verbose else view.folded_endpoints_text)(
-        definition.protocols, endpoints, unavailable
-    )
-    if cluster.forwarded_ports is not None:
-        setup.append(f"the nodes are reached through the forwarded port {cluster.forwarded_ports}")
-    if volatile_redis:
-        setup.append(VOLATILE_REDIS_WARNING)
-    if shard_map is not None:
-        setup += view.idle_text(shard_map, driver) + view.zones_text(shard_map) + view.topology_text(shard_map)
-    setup += view.redundancy_text((shard_map or definition).replication_factor)
-    rows = [view.status_row(node, members.get(node.node), statuses) for node in statuses]
-    table, troubles = _lay_out_nodes(rows, verbose=verbose)
-    paragraphs = [[headline], [table], [*troubles, *health], setup]
-    output.report(document, "\n\n".join("\n".join(lines) for lines in paragraphs if lines))
-
-
-def _lay_out_nodes(rows: list[list[object]], *, verbose: bool) -> tuple[str, list[str]]:
-    """Return the table of nodes, and lines about their trouble. Only a terminal gets those instead of a column."""
-    from tenfold.client.cli.cluster import status_view as view
-
-    nodes = [dict(zip(view.STATUS_COLUMNS, row, strict=True)) for row in rows]
-    width = terminal_width()
-    troubles = [f"{node['node']}: {node['trouble']}" for node in nodes if node["trouble"]]
-    hidden = set() if verbose else {*view.VERBOSE_STATUS_COLUMNS}
-    if all(node["zone"] == view.NO_VALUE for node in nodes):
-        hidden.add("zone")
-    if width is not None or not troubles:
-        hidden.add("trouble")
-    columns = [column for column in view.STATUS_COLUMNS if column not in hidden]
-    optional = [column for column in view.OPTIONAL_STATUS_COLUMNS if column in columns]
-    table = lay_out_table(columns, [[node[column] for column in columns] for node in nodes], width, optional)
-    return table, [] if width is None else troubles
-
-
-async def _has_volatile_redis(cluster: ClusterHandle) -> bool | None:
-    """Return whether the database of REDIS_URL is in memory only, or None if its settings cannot be read now."""
-    from tenfold.client.cache.settings import MAIN_DATABASE
-    from tenfold.client.clusters import create_client
-
-    principal = f"{INTERNAL_PRINCIPAL_PREFIX}status"
-    try:
-        async with create_client(cluster, deadline_s=STATUS_QUERY_TIMEOUT_S, principal=principal) as client:
-            settings_by_database = await client.cache.settings()
-            return settings_by_database[MAIN_DATABASE].write == "none"
-    except TenfoldError:
-        return None
-
-
-async def _fetch_shard_map(cluster: ClusterHandle) -> meta_pb2.ShardMap | None:
-    """Return the newest shard map that any node reports, or None if no node responds."""
-    try:
-        return await cluster.fetch_shard_map()
-    except TenfoldError:
-        return None
-
-
-async def _fetch_move_status(cluster: ClusterHandle) -> node_pb2.DriverStatusReply | None:
-    """Return the state of replica moves, or None if the metadata shard has no reachable leader."""
-    try:
-        return await cluster.driver_status(STATUS_QUERY_TIMEOUT_S)
-    except TenfoldError:
-        return None
+    report = await StatusReport.fetch(cluster)
+    output.report(report.document, report.text(verbose=verbose))
 
 
 @command(app)
