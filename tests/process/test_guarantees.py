@@ -33,7 +33,7 @@ def run_chaos(out, *options):
 
 def test_the_run_without_arguments_passes(tmp_path):
     """The README's test runs only `--quick`, which has no damaged file."""
-    with start_command("chaos", "run", cwd=tmp_path) as process:
+    with start_command("chaos", "run", "--verbose", cwd=tmp_path) as process:
         output = b"".join(process.communicate(timeout=600)).decode()
     assert process.returncode == 0, output
     assert all(re.search(rf"{name} +held", output) for name in ("kv-durable", "lock-expires", "blob-repaired")), output
