@@ -136,6 +136,7 @@ FILE_OPENERS = (
     "proto/generate.py",
     "docs/generate/__main__.py",
     "docs/generate/animation.py",
+    "docs/generate/comparison_pictures.py",
     "docs/site/hooks.py",
     "examples/",
     "tests/",
