@@ -131,7 +131,7 @@ def _plan(varied: str | None, variants: Sequence[tuple[Choice, RunArguments]], c
         raise invalid(varied or "repeat", "`all` cannot be compared; name some of its workloads with --workload")
     series: list[_Series] = []
     for choice, arguments in variants:
-        options = to_options(arguments, context)
+        options = msgspec.structs.replace(to_options(arguments, context), is_variant=varied is not None)
         first_seed = series[0].options[0].seed if series else options.seed
         runs = _plan_runs(options, first_seed, arguments.repeat or REPEATS)
         label = f"{varied.replace('_', ' ').replace('ttl', 'TTL')} {choice.value}" if varied else "all runs"

@@ -27,7 +27,7 @@ READING_BACK = Phase("reading the data back", 7.0).followed_by(CHECKING)
 """In a run with few workloads."""
 HEALING = "healing the cluster"
 BUILDING_STATES = "writing data for the faults to hit"
-FINISHING_SCHEDULE = "injecting faults: missed failovers, and a kill while the clients are idle"
+FINISHING_SCHEDULE = "injecting the last faults"
 
 
 def _slowdown(options: Options) -> float:

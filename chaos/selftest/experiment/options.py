@@ -70,6 +70,8 @@ class Options(msgspec.Struct, frozen=True):
     """Whether the run leaves out the probes, the sequences and the waits around a power cut, to show a result soon."""
     is_quick: bool = False
     """Whether the run leaves out what takes long and seldom finds a bug, such as the repeats of missed failovers."""
+    is_variant: bool = False
+    """Whether the run is compared with others that have another value of one option."""
     fails_fast: bool = False
     """Whether the faults end as soon as the running process knows of a violation."""
     rate: int | None = None
@@ -97,6 +99,11 @@ class Options(msgspec.Struct, frozen=True):
     @property
     def has_random_faults(self) -> bool:
         return not all(fault_named(name).rounds for name in self.faults)
+
+    @property
+    def repeats_failovers(self) -> bool:
+        """Whether missed failovers are repeated. Their number depends on the settings, so variants would differ."""
+        return not self.is_variant or bool(self.require)
 
     @property
     def share_s(self) -> float:

@@ -47,6 +47,7 @@ def run(monkeypatch, tmp_path, capsys):
 def test_the_variants_take_turns_with_the_same_seeds_and_only_a_clear_gap_is_rated(run):
     assert run("kill --replicas 3,5 --json") == 0
     assert [(options.replicas, options.seed) for options in run.options] == [(r, s) for s in (1, 2, 3) for r in (3, 5)]
+    assert all(options.is_variant for options in run.options)
     result = json.loads(run.out)
     three, five = result["variants"]
     assert (result["varied"], three["value"], five["value"], five["verdict"]) == ("replicas", 3, 5, "ok")
