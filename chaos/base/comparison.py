@@ -36,6 +36,8 @@ class Change(StrEnum):
     WITHIN_NOISE = "within noise"
     EQUAL = "equal"
     NOISE_UNKNOWN = "noise unknown"
+    UNEQUAL_FAULTS = "unequal faults"
+    """A count of an experiment differs, but not for each fault."""
 
 
 class Preference(Enum):

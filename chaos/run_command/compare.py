@@ -150,6 +150,8 @@ async def compare(
     notes = [variant.choice.note for variant in series if variant.choice.note]
     if varied == "lock_ttl" and not any(entry.kind in TIMED_HOLDER_FAULTS for entry in series[0].options[0].timeline):
         notes.append("The wait for a lock is measured only if the timeline of an experiment file hits a holder.")
+    if varied == "leaders" and not series[0].options[0].topology.round_trips:
+        notes.append("The zones are at no distance from each other, so any may as well lead; use --zone-rtt.")
     with reserving_violation_code():
         directory = create_results(series[0].options[0], arguments)
         require_programs(series[0].options[0].workloads, directory)

@@ -16,20 +16,15 @@ from typing import NamedTuple
 
 from tenfold.chaos.base.comparison import Preference, Scale
 from tenfold.chaos.base.report.markup import format_duration
-from tenfold.chaos.selftest.checkers.confidence import was_abandoned
+from tenfold.chaos.nemesis.faults.zones import ALL_ZONES
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
-from tenfold.chaos.selftest.checkers.outages import (
-    GIVEN_UP,
-    completed_requests,
-    waits_on_purpose,
-    was_answered,
-    was_dropped,
-)
+from tenfold.chaos.selftest.checkers.outages import completed_requests, waits_on_purpose, was_answered
 from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.checkers.stability import CAMPAIGN, LED
 from tenfold.chaos.selftest.history import History, Operation
 from tenfold.chaos.selftest.report.lock_waits import waits_of
-from tenfold.chaos.selftest.report.node_faults import of_nodes
+from tenfold.chaos.selftest.report.node_faults import count_all_faults, of_nodes
+from tenfold.chaos.selftest.report.operation_series import has_failed, is_unknown
 from tenfold.cluster.grouping import group_by_key
 
 REQUESTS_MIN = 20
@@ -42,6 +37,7 @@ class Figure(NamedTuple):
     name: str
     label: str
     scale: Scale
+    grows_with_faults: bool = False
 
     def format(self, value: float) -> str:
         if not self.name.endswith("_ms"):
@@ -57,17 +53,20 @@ MEDIAN = Scale(Preference.LOWER, resolution=0.25)
 TAIL = Scale(Preference.LOWER, resolution=10)
 """The scheduler of the host delays single requests by this much."""
 OUTAGE = Figure("max_unavailable_ms", "longest outage", TWO_TICKS)
+FAULTS = Figure("faults", "faults of nodes", Scale(Preference.NEITHER))
 FIGURES = (
+    FAULTS,
     # A lost write is never noise, however much their number varies.
     Figure("acknowledged_lost", "lost writes", Scale(Preference.LOWER, typical_ratio=1)),
     OUTAGE,
-    Figure("failed", "failed requests", REQUESTS),
-    Figure("unknown", "unknown outcomes", REQUESTS),
+    Figure("failed", "failed requests", REQUESTS, grows_with_faults=True),
+    Figure("unknown", "unknown outcomes", REQUESTS, grows_with_faults=True),
     Figure("p50_before_ms", "median latency before the faults", MEDIAN),
     Figure("p99_before_ms", "p99 latency before the faults", TAIL),
     Figure("p50_during_ms", "median latency during the faults", MEDIAN),
     Figure("p99_during_ms", "p99 latency during the faults", TAIL),
-    Figure("elections", "elections", Scale(Preference.LOWER, resolution=1)),  # A split vote adds one.
+    # A split vote adds an election.
+    Figure("elections", "elections", Scale(Preference.LOWER, resolution=1), grows_with_faults=True),
     Figure("lock_wait_ms", "longest wait for a lock", TWO_TICKS),
     Figure("zone_loss_wait_ms", "longest wait of the other zones when one is lost", TWO_TICKS),
 )
@@ -88,10 +87,11 @@ def measure(history: History, check: CheckResult) -> dict[str, float]:
         loss.longest_wait_ms for name, zone in check.zones.items() for loss in zone.losses if loss.lost_zone != name
     ]
     figures = {
+        FAULTS.name: count_all_faults(main_faults(history, check)),
         "acknowledged_lost": result.acknowledged_lost if result.acknowledged > result.acknowledged_unverified else None,
         "max_unavailable_ms": None if history.program else result.max_unavailable_ms,
-        "failed": sum(map(_has_failed, history.operations)),
-        "unknown": sum(map(_is_unknown, history.operations)),
+        "failed": sum(map(has_failed, history.operations)),
+        "unknown": sum(map(is_unknown, history.operations)),
         **_measure_latencies(history, check),
         "elections": _count_elections(history),
         "lock_wait_ms": max(lock_waits_ms, default=None),
@@ -102,18 +102,12 @@ def measure(history: History, check: CheckResult) -> dict[str, float]:
 
 
 def main_faults(history: History, check: CheckResult) -> Sequence[FaultPeriod]:
-    """Leave out the faults of clients, unless there are no others, or the clients are what a workload file tests."""
-    return check.faults if history.program else of_nodes(check.faults) or check.faults
+    """Leave out the faults of clients, unless there are no others, or the clients are what a workload file tests.
 
-
-def _is_unknown(request: Operation) -> bool:
-    """Return False for a request that its client has ended on purpose."""
-    return request.type == "info" and not (was_abandoned(request) or was_dropped(request))
-
-
-def _has_failed(request: Operation) -> bool:
-    """Return False for what a workload provokes, such as the refusal of a lock that is held."""
-    return request.type == "fail" and not was_answered(request) and request.error not in GIVEN_UP
+    The rebalance with which the fault `zone` begins is only its preparation.
+    """
+    faults = [fault for fault in check.faults if fault.target != ALL_ZONES]
+    return faults if history.program else of_nodes(faults) or faults
 
 
 def _count_elections(history: History) -> int | None:

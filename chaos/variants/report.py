@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator, Sequence
-from operator import attrgetter
 from pathlib import Path
 from typing import Literal
 from urllib.parse import quote
 
-from tenfold.chaos.base.comparison import Rating
+from tenfold.chaos.base.comparison import Change, Rating
 from tenfold.chaos.base.report.markup import Content, Html, badge, element, format_count, section, shorten, table
 from tenfold.chaos.base.report.page import BANDS_MAX, HTML_REPORT, Heading, LineChart, Page, Series
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.checkers.result import markdown_table, markdown_text, one_line
+from tenfold.chaos.selftest.report.zones import zone_tables, zones_markdown
 from tenfold.chaos.variants.figures import OUTAGE, Figure
 from tenfold.chaos.variants.results import Cell, Results, Variant
 from tenfold.chaos.variants.runs import Charts
@@ -46,7 +46,7 @@ def _summarize_variant(results: Results, variant: Variant) -> str:
     baseline = results.baseline
     if min(len(variant.runs), len(baseline.runs)) == 1:
         return (
-            f"A single run has no range, so {variant.label} may differ from {baseline.label} by chance; use --repeat."
+            f"A single run has no range, so {variant.label} may differ from {baseline.label} by chance; use --repeat 3."
         )
     rated = {rating: [figure.label for figure in results.rated(variant, rating)] for rating in Rating}
     clauses = [f"{rating} in {', '.join(labels)}" for rating, labels in rated.items() if labels]
@@ -59,9 +59,10 @@ def _list_notes(results: Results) -> list[str]:
     """Return the notes, the cause of each variant's longest outage, and the reason for a verdict that is not ok."""
     notes = list(results.notes)
     for variant in results.variants:
-        if outages := [run.longest_outage for run in variant.runs if run.longest_outage]:
-            longest = max(outages, key=attrgetter("duration_s"))
-            notes.append(f"The longest outage of {variant.label}: {one_line(longest.description)}.")
+        if outages := [(run.longest_outage, run.faults) for run in variant.runs if run.longest_outage]:
+            longest, faults = max(outages, key=lambda pair: pair[0].duration_s)
+            context = f" Faults of that run: {faults}." if faults else ""
+            notes.append(one_line(f"The longest outage of {variant.label}: {longest.description}.{context}"))
         if variant.verdict is not Verdict.OK:
             run = next(run for run in variant.runs if run.verdict is variant.verdict)
             finding = shorten(one_line(run.finding), FINDING_CHARACTERS_MAX)
@@ -81,7 +82,9 @@ def _format_estimate(figure: Figure, cell: Cell) -> tuple[str, str]:
 
 def _remark(cell: Cell) -> str:
     comparison = cell.comparison
-    return comparison.text if comparison and (comparison.is_apart or comparison.is_notable) else ""
+    if comparison and (comparison.is_apart or comparison.is_notable or comparison.change is Change.UNEQUAL_FAULTS):
+        return comparison.text
+    return ""
 
 
 def _columns(results: Results) -> list[str]:
@@ -126,7 +129,14 @@ def write_markdown(path: Path, results: Results) -> None:
         "\n".join(markdown_table(list(map(markdown_text, _columns(results))), _text_rows(results))),
         *map(markdown_text, [summarize(results), *_list_notes(results), METHOD]),
     ]
+    for variant in results.variants:
+        if lines := list(zones_markdown(variant.runs[0].zones, _zones_title(variant))):
+            paragraphs.append("\n".join(lines).strip())
     path.write_text("\n\n".join(paragraphs) + "\n", encoding="utf-8")
+
+
+def _zones_title(variant: Variant) -> str:
+    return f"Zones in the first run of {variant.label}"
 
 
 def _title(results: Results) -> str:
@@ -144,7 +154,7 @@ def write_page(path: Path, results: Results) -> None:
         sentence=summarize(results),
         notes=_list_notes(results),
         figures=[
-            (f"Longest outage of {variant.label}, median", OUTAGE.format(estimate.value))
+            (f"Longest outage of {variant.label}{', median' if estimate.spread else ''}", OUTAGE.format(estimate.value))
             for variant in results.variants
             if (estimate := variant.estimate(OUTAGE))
         ],
@@ -152,6 +162,11 @@ def write_page(path: Path, results: Results) -> None:
     introduction = "The first run of each variant, on the same axes. A shaded band is a fault."
     sections = [
         _figures_section(results),
+        *(
+            section(_zones_title(variant), "", tables)
+            for variant in results.variants
+            if (tables := zone_tables(variant.runs[0].zones))
+        ),
         section("Requests per second", introduction, _stack(page, results, lambda charts: charts.throughput)),
         section(
             "Latency in the slowest shard",

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from tenfold.chaos.base.comparison import Comparison, Estimate, Rating, compare
+from tenfold.chaos.base.comparison import Change, Comparison, Estimate, Rating, compare
 from tenfold.chaos.base.verdicts import Verdict, worst_verdict
-from tenfold.chaos.variants.figures import Figure, list_figures
+from tenfold.chaos.variants.figures import FAULTS, Figure, list_figures
 from tenfold.chaos.variants.runs import Run
 
 
@@ -27,6 +27,11 @@ class Variant:
     def estimate(self, figure: Figure) -> Estimate | None:
         values = [run.figures[figure.name] for run in self.runs if figure.name in run.figures]
         return Estimate.of(values) if values else None
+
+    def estimate_at(self, figure: Figure, faults: float) -> Estimate:
+        """Return a measured figure as it would be with this many faults, if it grew in proportion to them."""
+        measured = (run.figures for run in self.runs if figure.name in run.figures)
+        return Estimate.of([own[figure.name] * faults / max(1, own[FAULTS.name]) for own in measured])
 
 
 class Cell(NamedTuple):
@@ -84,7 +89,13 @@ class Results:
             return None
         if variant is self.baseline or baseline is None:
             return Cell(estimate, None)
-        return Cell(estimate, compare(baseline, estimate, figure.scale))
+        comparison = compare(baseline, estimate, figure.scale)
+        if figure.grows_with_faults and (comparison.is_apart or comparison.is_notable):
+            faults = max(1, self.baseline.runs[0].figures[FAULTS.name])
+            first, other = (one.estimate_at(figure, faults) for one in (self.baseline, variant))
+            if compare(first, other, figure.scale).text != comparison.text:
+                comparison = comparison._replace(change=Change.UNEQUAL_FAULTS)
+        return Cell(estimate, comparison)
 
     def rated(self, variant: Variant, rating: Rating) -> list[Figure]:
         """Return the figures in which a variant is better, or worse, than the baseline."""

@@ -25,7 +25,9 @@ from tenfold.chaos.selftest.experiment.artifacts import read_checkable_history
 from tenfold.chaos.selftest.groups import GROUPS
 from tenfold.chaos.selftest.history import History, HistoryError
 from tenfold.chaos.selftest.report.experiment_page import repeat_command
+from tenfold.chaos.selftest.report.node_faults import describe_faults, merge_by_entry, of_nodes
 from tenfold.chaos.selftest.report.operation_series import client_series
+from tenfold.chaos.selftest.report.zones import Zones
 from tenfold.chaos.selftest.verdict import check_history
 from tenfold.chaos.selftest.workloads.registry import shown_workload_name
 from tenfold.chaos.variants.figures import main_faults, measure
@@ -57,7 +59,9 @@ class Run:
     finding: str
     settings: Mapping[str, str]
     figures: Mapping[str, float]
+    faults: str
     longest_outage: Outage | None
+    zones: Zones
     charts: Charts
     command: str
 
@@ -75,7 +79,9 @@ def summarize_run(directory: Path, history: History, check: CheckResult) -> Run:
         finding=next(iter([*check.violations, *check.undecided]), ""),
         settings=describe_settings(msgspec.convert(history.header.options, Options)),
         figures=measure(history, check),
+        faults=describe_faults(of_nodes(main_faults(history, check))),
         longest_outage=max(check.outages, key=attrgetter("duration_s"), default=None),
+        zones=check.zones,
         charts=_draw(history, check),
         command=repeat_command(history.header),
     )
@@ -134,7 +140,7 @@ def _draw(history: History, check: CheckResult) -> Charts:
     throughput, latency, _ = client_series(history)
     faults = [
         Span(fault.start_ns / 1e9 - zero_s, fault.end_ns / 1e9 - zero_s, fault.label)
-        for fault in main_faults(history, check)
+        for fault in merge_by_entry(main_faults(history, check))
     ]
     return Charts(list(map(shift, throughput)), list(map(shift, latency)), faults, end_s - zero_s)
 

@@ -21,6 +21,8 @@ from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.ring.zones import ZONE_PREFIX
 from tenfold.cluster.topology import Topology
 
+ALL_ZONES = "all zones"
+"""The target of the rebalance that prepares a round."""
 OUTAGE_TIMEOUTS = 6
 """The election timeouts for which a zone is lost: half for the failover, and half to measure the writes after it."""
 EXTENSIONS_OUTAGE_S = 10.0
@@ -39,7 +41,7 @@ class ZoneOutages(FaultRounds):
     async def run_round(self) -> None:
         cluster = self._cluster
         # A new cluster may still be moving its metadata shard, and a repair may have crowded a zone.
-        await self._steps.run("rebalance", "all zones", cluster.rebalance(), within_s=STEP_TIMEOUT_S)
+        await self._steps.run("rebalance", ALL_ZONES, cluster.rebalance(), within_s=STEP_TIMEOUT_S)
         for zone in sorted(set(cluster.settings.zones.values()) - {""}):
             nodes = cluster.check_node_names([ZONE_PREFIX + zone])
             for lose_zone in (self._kill, self._cut_off):

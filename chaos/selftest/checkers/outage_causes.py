@@ -254,6 +254,8 @@ def _name_some(names: Sequence[str]) -> str:
 
 def _name_shards(shards: Sequence[int]) -> str:
     names = ["0 (metadata)" if shard == META_SHARD else str(shard) for shard in shards]
+    if len(shards) > NAMED_MAX and shards[-1] - shards[0] == len(shards) - 1:
+        return f"shards {names[0]} to {names[-1]}"
     return f"{'shard' if len(names) == 1 else 'shards'} {_name_some(names)}"
 
 

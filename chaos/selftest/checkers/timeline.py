@@ -29,6 +29,8 @@ class TimedFault(msgspec.Struct):
     note: str = ""
     no_effect: str = ""
     """Why it could have no effect, or "" if it could."""
+    restart_s: float = 0.0
+    """How long after `end_s` the killed nodes were running again."""
 
 
 class WaitOutcome(StrEnum):
@@ -92,6 +94,7 @@ def find_timed_faults(history: History, entries: Sequence[Entry]) -> list[TimedF
     start_ns = timeline_start_ns(history)
     faults: list[TimedFault] = []
     lasting: dict[int, TimedFault] = {}  # by entry
+    ended: dict[int, TimedFault] = {}  # the latest of each entry
     cut_links: list[Sequence[tuple[str, str]]] = []  # of each of the `faults`
 
     def on_clock(time_ns: int) -> float:
@@ -119,7 +122,10 @@ def find_timed_faults(history: History, entries: Sequence[Entry]) -> list[TimedF
                 cut_links.append(event.links or ())
             lasting[event.entry].nodes.append(event.node or "")
         elif (event.type == "invoke" or is_of_holder) and event.entry in lasting:  # No step undoes a holder's fault.
-            lasting.pop(event.entry).end_s = now_s
+            ended[event.entry] = lasting.pop(event.entry)
+            ended[event.entry].end_s = now_s
+        elif (event.f, event.type) == ("restart", "ok") and event.entry in ended:
+            ended[event.entry].restart_s = round(now_s - ended[event.entry].end_s, 3)
     occurrences = [
         Occurrence(fault.kind, fault.nodes, entries[fault.entry].peers, fault.start_s, fault.end_s, links)
         for fault, links in zip(faults, cut_links, strict=True)

@@ -16,6 +16,7 @@ import msgspec
 
 from tenfold.chaos.base.convergence import RecoveryError
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
+from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.base.running_cluster import with_stable_endpoints
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.nemesis.catalog import cuts_clients, step_named
@@ -106,7 +107,7 @@ async def run(options: Options, directory: Path, progress: Progress) -> Outcome:
 
 async def _run_on_new_cluster(options: Options, directory: Path, progress: Progress) -> Outcome:
     write_options(options, directory)
-    size = f"{options.nodes} nodes, {options.shards} shards, {options.replicas} replicas"
+    size = ", ".join(map(format_count, (options.nodes, options.shards, options.replicas), ("node", "shard", "replica")))
     progress(Setup(f"starting {size}; seed {options.seed}"))
     progress(starting_phase(options))
     recovery_error = ""

@@ -41,7 +41,13 @@ from tenfold.chaos.selftest.report.cases import by_turns, find_case
 from tenfold.chaos.selftest.report.guarantee_table import guarantees_section
 from tenfold.chaos.selftest.report.lock_waits import lock_waits_section
 from tenfold.chaos.selftest.report.lost_writes import lost_writes_section
-from tenfold.chaos.selftest.report.node_faults import describe_faults, faults_section, merge_by_entry, of_nodes
+from tenfold.chaos.selftest.report.node_faults import (
+    count_all_faults,
+    describe_faults,
+    faults_section,
+    merge_by_entry,
+    of_nodes,
+)
 from tenfold.chaos.selftest.report.outage_lines import outage_lines
 from tenfold.chaos.selftest.report.outage_sections import clients_section, outages_section
 from tenfold.chaos.selftest.report.recoveries import recoveries_section
@@ -137,7 +143,7 @@ def _heading(
     if history.program:
         outages = [("Outages", _sentences(outage_lines(check.outages)))] if check.outages else []
         return workload_file_heading(subject, check)._replace(account=outages)
-    return verdict_heading(subject, check, witnesses, _main_figures(check.result, timeline))
+    return verdict_heading(subject, check, witnesses, _main_figures(history, check.result, timeline))
 
 
 def give_account(check: CheckResult, faults: str, explanations: Sequence[Explanation]) -> list[tuple[str, list[str]]]:
@@ -204,7 +210,7 @@ def verdict_heading(
     return Heading(subject, "Violation", "bad", sentence, notes, [violation_count, *figures])
 
 
-def _main_figures(result: Result, timeline: ClusterTimeline) -> list[tuple[str, str]]:
+def _main_figures(history: History, result: Result, timeline: ClusterTimeline) -> list[tuple[str, str]]:
     """Return the labels and values that the heading shows for any verdict."""
     figures = [
         ("Operations", f"{result.operations:,}"),
@@ -214,7 +220,8 @@ def _main_figures(result: Result, timeline: ClusterTimeline) -> list[tuple[str, 
         figures.append(("Lost", f"{result.acknowledged_lost:,}"))
     if result.acknowledged_unverified:
         figures.append(("Not read back", f"{result.acknowledged_unverified:,}"))
-    figures += [("Unknown outcomes", f"{result.unknown:,}"), ("Faults", f"{result.faults:,}")]
+    figures.append(("Unknown outcomes", f"{result.unknown:,}"))
+    figures.append(("Faults of nodes", f"{count_all_faults(find_reported_faults(history)):,}"))
     if timeline.leaderships:
         figures.append(("Elections", f"{timeline.elections:,}"))
     if result.max_unavailable_ms:

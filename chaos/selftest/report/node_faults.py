@@ -58,6 +58,11 @@ def count_faults(faults: Sequence[FaultPeriod]) -> str:
     return ", ".join(format_count(count, noun) for noun, count in counts.items())
 
 
+def count_all_faults(faults: Sequence[FaultPeriod]) -> int:
+    """Return the sum of the numbers in `count_faults`."""
+    return sum(1 for fault in merge_by_entry(faults) if _counted_noun(fault))
+
+
 def _counted_noun(fault: FaultPeriod) -> str:
     return NOUNS_BY_NOTE.get(fault.note) or fault.step.noun or fault.step.summary_noun
 
@@ -75,10 +80,14 @@ def _describe_fault(fault: FaultPeriod) -> str:
     text = f"{_counted_noun(fault)} of {join_names(fault.target.split(', '))} at {_time(fault.start_ns)}"
     if fault.step.undo_step:
         text += f" for {format_duration((undoing_ns - fault.start_ns) / 1e9)}"
-    restart_s = (fault.end_ns - undoing_ns) / 1e9
-    if fault.step.effects & Effect.KILLS and restart_s >= SLOW_RESTART_S:
-        text += f", plus {format_duration(restart_s)} to start again"
+    if fault.step.effects & Effect.KILLS:
+        text += describe_restart((fault.end_ns - undoing_ns) / 1e9)
     return text
+
+
+def describe_restart(restart_s: float) -> str:
+    """Return what follows the length of a kill. A node is down until it has started, which prolongs an outage."""
+    return f", plus {format_duration(restart_s)} to start again" if restart_s >= SLOW_RESTART_S else ""
 
 
 def name_fault(fault: FaultPeriod) -> str:

@@ -17,14 +17,17 @@ from typing import NamedTuple
 
 from tenfold.chaos.base.report.page import DASHED, DOTTED, FIRST_TONE, THIRD_TONE, Series
 from tenfold.chaos.base.statistics import percentile
+from tenfold.chaos.selftest.checkers.confidence import was_abandoned
 from tenfold.chaos.selftest.checkers.leaders import Interval
 from tenfold.chaos.selftest.checkers.outages import (
+    GIVEN_UP,
     LONG_OUTAGE_MS,
     Stall,
     completed_requests,
     find_stalls,
     waits_on_purpose,
     was_answered,
+    was_dropped,
 )
 from tenfold.chaos.selftest.checkers.result import counts_as_failed
 from tenfold.chaos.selftest.history import History, Operation
@@ -75,18 +78,35 @@ def client_series(history: History) -> ClientSeries:
     buckets = _Buckets(history.end_ns)
     requests = completed_requests(history)
     latency = _latency(requests, find_stalls(history), buckets)
-    return ClientSeries(_throughput(requests, buckets), latency, _waiting(requests, buckets))
+    throughput = _throughput(requests, buckets, provokes_errors(history))
+    return ClientSeries(throughput, latency, _waiting(requests, buckets))
 
 
-def _throughput(requests: Sequence[Operation], buckets: _Buckets) -> list[Series]:
+def provokes_errors(history: History) -> bool:
+    """Return whether the clients are built-in workloads, which compete for locks and abandon writes on purpose."""
+    return not (history.program or history.header.is_of_watcher)
+
+
+def is_unknown(request: Operation) -> bool:
+    """Return False for a request that its client has ended on purpose."""
+    return request.type == "info" and not (was_abandoned(request) or was_dropped(request))
+
+
+def has_failed(request: Operation) -> bool:
+    """Return False for what a workload provokes, such as the refusal of a lock that is held."""
+    return request.type == "fail" and not was_answered(request) and request.error not in GIVEN_UP
+
+
+def _throughput(requests: Sequence[Operation], buckets: _Buckets, omits_provoked: bool) -> list[Series]:
     """An answer counts when it arrives. An error counts when its request began, not when its deadline passed."""
     answered, failed, unknown = ([0] * len(buckets.intervals) for _ in range(3))
     for request in requests:
-        if request.type == "info":
+        may_be_error = not omits_provoked or is_unknown(request) or has_failed(request)
+        if may_be_error and request.type == "info":
             unknown[buckets.position(request.invoked_ns)] += 1
-        elif counts_as_failed(request):
+        elif may_be_error and counts_as_failed(request):
             failed[buckets.position(request.invoked_ns)] += 1
-        else:
+        elif was_answered(request):
             answered[buckets.position(request.done_ns)] += 1
     idle = _find_idle(requests, buckets)
 

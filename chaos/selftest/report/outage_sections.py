@@ -27,8 +27,8 @@ from tenfold.chaos.selftest.checkers.outages import (
     find_outages,
 )
 from tenfold.chaos.selftest.checkers.result import counts_as_failed
-from tenfold.chaos.selftest.history import Header, History, Operation
-from tenfold.chaos.selftest.report.operation_series import client_series
+from tenfold.chaos.selftest.history import History
+from tenfold.chaos.selftest.report.operation_series import client_series, has_failed, provokes_errors
 from tenfold.chaos.selftest.report.outage_lines import OUTAGE_COLUMNS, outage_rows
 from tenfold.cluster.grouping import group_by_key
 
@@ -55,22 +55,22 @@ def clients_section(page: Page, history: History) -> Html:
             "p.muted",
             "A shaded band is a fault, and a gap is a time without requests. A request counts in the latency from its "
             "start, and for as long as it waits. Waiting for a lock or a message is no latency.",
+            " Calls that a workload abandons on purpose are not drawn." if provokes_errors(history) else None,
         ),
-        _explain_failures(completed_requests(history), history.header),
+        _explain_failures(history),
     )
 
 
-def _explain_failures(requests: Sequence[Operation], header: Header) -> Html | None:
-    """Return the most common errors of the failed requests, or None if no request failed."""
-    errors = Counter(request.error or "no error code" for request in requests if counts_as_failed(request))
+def _explain_failures(history: History) -> Html | None:
+    """Return the most common errors of the requests that the chart draws as failed, or None if there are none."""
+    failed = filter(has_failed if provokes_errors(history) else counts_as_failed, completed_requests(history))
+    errors = Counter(request.error or "no error code" for request in failed)
     if not errors:
         return None
     counts = (f"{shorten(error, ERROR_CHARACTERS_MAX)} ({count:,})" for error, count in errors.most_common(ERRORS_MAX))
     text = f"A failed request had no effect. The most common errors were {', '.join(counts)}."
-    if not header.is_of_watcher:
-        text += (
-            " Workloads provoke some on purpose, for example by competing for a lock or by writing with an old token."
-        )
+    if provokes_errors(history):
+        text += " A refusal that a workload provokes, for example by competing for a lock, counts as an answer."
     return element("p.muted", text)
 
 

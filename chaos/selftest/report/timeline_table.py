@@ -10,6 +10,7 @@ from tenfold.chaos.nemesis.schedules.timeline import LATE_S
 from tenfold.chaos.selftest.checkers.result import markdown_table, one_line
 from tenfold.chaos.selftest.checkers.timeline import TimedFault, timeline_start_ns
 from tenfold.chaos.selftest.history import History
+from tenfold.chaos.selftest.report.node_faults import describe_restart
 
 COLUMNS = ("at", "for", "fault", "note")
 TERMINAL_FAULTS_MAX = 20
@@ -59,7 +60,9 @@ def _label(fault: TimedFault) -> str:
 
 
 def _length(fault: TimedFault) -> str:
-    return "" if fault.kind == KILL_HOLDER else f"{fault.end_s - fault.start_s:.1f} s"
+    if fault.kind == KILL_HOLDER:
+        return ""
+    return f"{fault.end_s - fault.start_s:.1f} s{describe_restart(fault.restart_s)}"
 
 
 def _remark(fault: TimedFault) -> str:

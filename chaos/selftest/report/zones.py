@@ -57,28 +57,35 @@ def zone_lines(zones: Zones) -> list[str]:
     return lines
 
 
-def zones_markdown(zones: Zones) -> Iterator[str]:
+def zones_markdown(zones: Zones, title: str = TITLE) -> Iterator[str]:
     if zones:
-        yield from ["", f"## {TITLE}", "", markdown_text(_describe_layout(zones))]
+        yield from ["", f"## {markdown_text(title)}", "", markdown_text(_describe_layout(zones))]
     for note, (columns, rows) in ((WRITES_NOTE, _write_table(zones)), (LOSSES_NOTE, _loss_table(zones))):
         if rows:
             yield from ["", note, "", *markdown_table(list(map(markdown_text, columns)), rows)]
 
 
-def zones_section(page: Page, history: History, zones: Zones) -> Html | None:
-    if not zones:
-        return None
+def zone_tables(zones: Zones) -> list[Html]:
+    """Return the writes from each zone and the loss of each zone, with their headings and notes."""
 
     def subsection(title: str, note: str, columns: Sequence[str], rows: list[list[str]]) -> list[Html]:
         return [element("h3", title), table(columns, rows), element("p.muted", note)] if rows else []
 
+    return [
+        *subsection(WRITES_TITLE, WRITES_NOTE, *_write_table(zones)),
+        *subsection(LOSSES_TITLE, LOSSES_NOTE, *_loss_table(zones)),
+    ]
+
+
+def zones_section(page: Page, history: History, zones: Zones) -> Html | None:
+    if not zones:
+        return None
     writes = writes_by_zone(history, find_losses(history))
     series = [_latency_series(zone, writes[zone], tone, history.end_ns) for tone, zone in enumerate(writes)]
     return section(
         TITLE,
         _describe_layout(zones),
-        subsection(WRITES_TITLE, WRITES_NOTE, *_write_table(zones)),
-        subsection(LOSSES_TITLE, LOSSES_NOTE, *_loss_table(zones)),
+        zone_tables(zones),
         element("h3", "The time of a write, by the zone of its client"),
         page.chart(LineChart("The time of a write", series, is_latency=True)),
         element("p.muted", "A write counts for as long as it waits, even if it then fails. A dead zone has no line."),

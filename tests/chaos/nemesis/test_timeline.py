@@ -16,6 +16,7 @@ from tenfold.chaos.selftest.checkers.fault_periods import find_fault_periods
 from tenfold.chaos.selftest.checkers.occasions import NodeFaults
 from tenfold.chaos.selftest.checkers.timeline import describe_ineffective, find_timed_faults
 from tenfold.chaos.selftest.history import Recorder, make_header, parse_history
+from tenfold.chaos.selftest.report.timeline_table import timeline_lines
 from tenfold.cluster.errors import Code, TenfoldError
 from tests.chaos.nemesis.fake_cluster import FakeCluster
 from tests.client import virtual_time
@@ -71,6 +72,17 @@ def test_faults_keep_their_times_and_end_with_the_duration():
         (["n1"], 9, 9, 10),
     ]
     assert faults[1].note == "n2 > n3, n3 > n2"
+
+
+def test_the_time_that_a_killed_node_takes_to_start_is_shown():
+    class SlowCluster(FakeCluster):
+        async def restart(self, *arguments, **keywords):
+            await asyncio.sleep(1.5)
+            return await super().restart(*arguments, **keywords)
+
+    entries = [Entry("kill", "n1", 3, 2)]
+    _, line, _ = timeline_lines(find_timed_faults(run(entries, cluster=SlowCluster(shards=1)), entries))
+    assert "for 2.0 s, plus 1.5 s to start again" in line
 
 
 def test_faults_of_holders_keep_their_times_and_one_without_a_holder_is_skipped():

@@ -3,6 +3,7 @@
 import msgspec
 
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
+from tenfold.chaos.nemesis.faults.zones import ALL_ZONES
 from tenfold.chaos.selftest import experiment
 from tenfold.chaos.selftest.history import CLUSTER, Recorder, make_header
 
@@ -10,8 +11,11 @@ PUTS = 25
 INTERVAL_S = 0.02
 
 
-def record(options, directory, *, outage_s, loses_write=False, progress=lambda line: None):
-    """One client puts, a node is killed, the next put waits for `outage_s`, and the puts go on. Returns the check."""
+def record(options, directory, *, outage_s, loses_write=False, pauses=0, elections=1, progress=lambda line: None):
+    """One client puts, a node is killed, the next put waits for `outage_s`, and the puts go on. Returns the check.
+
+    The `pauses` come last. A run with zones begins with a rebalance.
+    """
     directory.mkdir(parents=True, exist_ok=True)
     experiment.write_options(options, directory)
     now_s, version = 0.0, 0
@@ -26,6 +30,10 @@ def record(options, directory, *, outage_s, loses_write=False, progress=lambda l
 
     header = make_header(options.seed, msgspec.to_builtins(options), {"nodes": ["n1", "n2", "n3"]})
     with Recorder(directory / experiment.HISTORY, header, lambda: round(now_s * 1e9)) as recorder:
+        if options.zones:
+            put(0.002)
+            for type in ("invoke", "ok"):
+                recorder.record_fault(type, "rebalance", node=ALL_ZONES)
         for _ in range(PUTS):
             put(0.002)
         for type in ("invoke", "ok"):
@@ -35,7 +43,10 @@ def record(options, directory, *, outage_s, loses_write=False, progress=lambda l
             put(0.001)
         for type in ("invoke", "ok"):
             recorder.record_fault(type, "restart", node="n1")
-        for term, node in enumerate(("n1", "n2"), 4):
+        for step in ("pause", "resume") * pauses:
+            for type in ("invoke", "ok"):
+                recorder.record_fault(type, step, node="n3")
+        for term, node in enumerate(["n1", *["n2"] * elections], 4):
             recorder.record(CLUSTER, "ok", "led", node=node, shard=1, term=term, occurred_ns=0, voters=[[node]])
         recorder.record_fault("ok", "healed")
         now_s += INTERVAL_S

@@ -9,8 +9,10 @@ import pytest
 
 from tenfold.chaos.cli import app
 from tenfold.chaos.selftest import experiment
+from tenfold.chaos.selftest.checkers.zones import measure_zones
 from tenfold.chaos.selftest.experiment.forecast import starting_phase
 from tenfold.client.cli.output import Exit, run_app
+from tests.chaos.selftest.checkers.test_zones import calm, cut_a, history_of, writes
 from tests.chaos.variants.recorded import record
 
 
@@ -96,6 +98,27 @@ def test_the_worst_run_gives_the_exit_code_and_every_run_is_in_the_junit_file(ru
         label = suite.get("name").rpartition(".")[0]
         failures[label] = failures.get(label, False) or suite.get("failures") != "0"
     assert failures == {"nodes-3.run-1": True, "nodes-5.run-1": False, "nodes-3.run-2": False, "nodes-5.run-2": False}
+
+
+@pytest.mark.parametrize(("pauses", "remark"), [(0, "looks worse"), (4, "unequal faults")])
+def test_more_elections_are_not_worse_if_more_faults_explain_them(run, pauses, remark):
+    def behave(options):
+        return {"outage_s": 1, **({"pauses": pauses, "elections": 5} if options.replicas == 5 else {})}
+
+    run("kill --replicas 3,5 --repeat 1", behave)
+    assert re.search(rf"faults of nodes +1 +{1 + pauses}", run.out) and re.search(f"elections +1 +5 {remark}", run.out)
+    assert "Faults of that run: kill of n1 at 0.5 s" in run.out
+
+
+@pytest.mark.long
+def test_a_comparison_of_leaders_has_the_zone_tables_and_a_latency_before_the_faults(run, tmp_path, monkeypatch):
+    zones = measure_zones(history_of(calm(), cut_a(5, 10), writes("b", 7, 74, "n2")))
+    monkeypatch.setattr("tenfold.chaos.selftest.verdict.measure_zones", lambda *arguments: zones)
+    run("kill --zones a,b,c --leaders a,c --repeat 1")
+    assert "median latency before the faults" in run.out and "use --zone-rtt" in run.out
+    for name in ("comparison.html", "comparison.md"):
+        text = (tmp_path / "out" / name).read_text()
+        assert "Zones in the first run of leaders c" in text and "a cut off" in text
 
 
 def test_a_cluster_that_never_healed_gives_its_exit_code(run):

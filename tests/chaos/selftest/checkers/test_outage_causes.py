@@ -219,3 +219,8 @@ def test_the_advice_does_not_ask_for_what_the_run_had(kind, advises_kills, tmp_p
     run.header.options["replicas"] = 3
     advice = next(row.evidence for row in check_history(run, tmp_path).guarantees if row.name == "cluster-available")
     assert ("add --faults kill" in advice) == advises_kills and "replicas" not in advice
+
+
+def test_many_consecutive_shards_are_named_as_a_range():
+    (outage,) = explain_outages(history([wait(2, 4, shard=shard) for shard in range(1, 13)]))
+    assert "shards 1 to 12 " in outage.description

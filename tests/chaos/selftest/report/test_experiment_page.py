@@ -213,3 +213,16 @@ def test_a_leadership_starts_at_its_election_and_not_at_the_next_sample():
 
 def test_the_benchmark_writes_a_report(tmp_path):
     assert 10_000 < measure_report(5000, tmp_path / "report.html")["bytes"] < BYTES_TARGET
+
+
+def test_the_errors_that_a_workload_provokes_are_not_drawn_as_an_outage():
+    refused, abandoned = request(0, 0.01, "fail"), request(0, 0.01, "info")
+    refused.error, abandoned.error = "LOCK_HELD", "UNKNOWN_OUTCOME"
+    (answered,) = series_of([refused, abandoned], 1).throughput
+    assert answered.points[0][1] == 5
+
+
+def test_the_heading_counts_only_the_faults_that_it_lists(tmp_path):
+    history = register_history(STALE_READ)
+    history.faults.extend(step("kill-holder", "holder-1", 8))
+    assert "Faults of nodes1" in write_experiment(tmp_path, history).text
