@@ -9,10 +9,9 @@ import pytest
 
 from tenfold.chaos.cli import app
 from tenfold.chaos.selftest import experiment
-from tenfold.chaos.selftest.checkers.zones import measure_zones
+from tenfold.chaos.selftest.checkers.zones import DuringLoss, LossKind, ZoneFigures
 from tenfold.chaos.selftest.experiment.forecast import starting_phase
 from tenfold.client.cli.output import Exit, run_app
-from tests.chaos.selftest.checkers.test_zones import calm, cut_a, history_of, writes
 from tests.chaos.variants.recorded import record
 
 
@@ -112,7 +111,10 @@ def test_more_elections_are_not_worse_if_more_faults_explain_them(run, pauses, r
 
 @pytest.mark.long
 def test_a_comparison_of_leaders_has_the_zone_tables_and_a_latency_before_the_faults(run, tmp_path, monkeypatch):
-    zones = measure_zones(history_of(calm(), cut_a(5, 10), writes("b", 7, 74, "n2")))
+    writes = {"acknowledged": 0, "failed": 1, "unknown": 0, "latencies": []}
+    loss = DuringLoss(**writes, lost_zone="a", loss=LossKind.CUT_OFF, longest_wait_ms=5000)
+    unmeasured = {"round_trips_ms": {}, "write_ms": None, "minimum_ms": None, "lock_holders": []}
+    zones = {"a": ZoneFigures(**writes, **unmeasured, nodes=["n1"], losses=[loss])}
     monkeypatch.setattr("tenfold.chaos.selftest.verdict.measure_zones", lambda *arguments: zones)
     run("kill --zones a,b,c --leaders a,c --repeat 1")
     assert "median latency before the faults" in run.out and "use --zone-rtt" in run.out
