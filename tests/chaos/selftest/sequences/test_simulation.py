@@ -53,7 +53,9 @@ def test_lost_replies_show_a_retry_that_takes_effect_again(monkeypatch):
     monkeypatch.setattr(ServiceView, "put_new", ServiceView.put)
     with inject_bug(ALL_BUGS["applies-twice"]):
         result = run_seed(msgspec.structs.replace(with_failovers("kv", duration_s=30), kinds=()))
-    assert result.failure_kind is FailureKind.DIFFERS_FROM_TWIN and "first reply lost" in result.reasons[0]
+    assert results_of(result) == {"kv-fault-transparent": "violated"}
+    differences = [reason for reason in result.reasons if reason.startswith("kv-fault-transparent")]
+    assert "first reply lost" in differences[0]
 
 
 @pytest.mark.parametrize(("hangs", "expected"), [(True, "undecided"), (False, "held")])

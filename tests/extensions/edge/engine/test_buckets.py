@@ -54,9 +54,9 @@ async def test_all_signatures_of_an_object_share_one_copy_and_other_parameters_d
         assert await outcome(edge, presign(edge, "s3v4")) == "miss"
         assert await outcome(edge, presign(edge, "s3v4", expires=200)) == "hit"
         _, headers, _ = await edge.request(presign(edge, "s3"))
-        assert 'hit; key="localhost/photos/a%20cat+%C3%BC.jpg"' in headers["cache-status"]
+        assert 'hit; key="localhost/photos/a+cat+%C3%BC.jpg"' in headers["cache-status"]
         assert len(edge.requests) == 1
-        for other in ({"Key": "dog.jpg"}, {"VersionId": "7"}, {"ResponseContentType": "text/html"}):
+        for other in ({"Key": "a cat ü.jpg"}, {"VersionId": "7"}, {"ResponseContentType": "text/html"}):
             assert await outcome(edge, presign(edge, "s3v4", **other)) == "miss"
 
 

@@ -31,6 +31,9 @@ class Notes:
     def advance_migrations(self):
         """There are none."""
 
+    def note_rollback(self):
+        """Nothing is kept in memory."""
+
     def run(self, op, now_ms):
         self.sql("INSERT INTO note VALUES(?)", (op.token,))
         return BEHAVIOURS.get(op.token, lambda sql: TxnResult())(self.sql)

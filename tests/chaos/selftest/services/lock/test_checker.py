@@ -54,7 +54,7 @@ def test_the_verdict(
     path.write_bytes(Script(workload="lock", skipped={"clock": "no library"}).play(story).to_bytes())
     assert run_app(app, ["check", str(path), "--json"]) == code
     result = json.loads(capsys.readouterr().out)
-    assert list(result) == [*Result.__struct_fields__, *LOCK_FIELDS.split(), "guarantees"]
+    assert list(result) == [*Result.__struct_fields__, *LOCK_FIELDS.split(), "guarantees", "outages"]
     assert (result["verdict"], result["skipped"], result["weak"]) == (verdict, ["clock"], True)
     if story == VALID:
         assert (result["acquisitions"], result["acknowledged"], result["faults"]) == (2, 2, 1)
