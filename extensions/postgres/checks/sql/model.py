@@ -8,6 +8,7 @@ crashes. It has the properties of Postgres that the election relies on or must a
 - A changed quorum takes effect only after a delay.
 - A promoted server writes a record before the first commit of its term.
 - A damaged log looks like a shorter one. Only the sync mark, its length when it was last acknowledged, shows the loss.
+- A base backup is taken only from a primary, and is unusable if its log is later cut short.
 
 The model shares its node's disk faults. A running server then finds a bad page, and a starting one may have lost the
 end of its log.
@@ -238,13 +239,14 @@ class ModelServer:
         """Do nothing: the model has no roles or databases."""
 
     async def copy_from_primary(self) -> None:
-        """Replace the log with a copy of the primary's. Raises ServerError if the primary is unreachable."""
+        """Replace the log with a copy of the primary's. Raises ServerError if the target is no reachable primary."""
         primary = self._reachable_target()
-        if primary is None:
+        if primary is None or not primary._is_primary:
             raise ServerError(SYSTEM_ERROR, "there is nothing to copy")
         backup = list(primary.log)
         await self._do_io()
         self._replace_log(backup)
+        self._raise_sync_mark(len(backup))  # Postgres does not answer before it has replayed the whole backup.
 
     def set_target(self, target: str | None) -> None:
         """Point the relay at a primary's socket path, or at nothing. A change breaks the connection."""
