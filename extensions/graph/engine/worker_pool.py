@@ -266,7 +266,8 @@ class WorkerPool:
             self._returned.clear()
             # The timeout repeats the check above, which can become true without any worker being returned.
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._returned.wait(), GROW_AFTER_S / 2)
+                async with asyncio.timeout(GROW_AFTER_S / 2):
+                    await self._returned.wait()
 
     def _stop_idle_workers(self) -> None:
         for worker in self.workers:

@@ -168,9 +168,11 @@ class Member:
                         log.info("election step postponed", error=last_error)  # expected during failures
                 except Exception as error:  # a bug here must not stop the node's other services
                     log.error("a step of the election loop failed", exc_info=error)
-                await asyncio.sleep(0)  # since Python 3.12, `wait_for` does not yield if the event is already set
+                await asyncio.sleep(0)  # The wait below does not yield if the event is already set.
+                # Python 3.11's `wait_for` would swallow a cancellation that arrives together with the event.
                 with contextlib.suppress(TimeoutError):
-                    await asyncio.wait_for(self._step_now.wait(), delay_s)
+                    async with asyncio.timeout(delay_s):
+                        await self._step_now.wait()
             await self.server.stop(signal.SIGQUIT)
         finally:  # cancelling this method does not cancel the tasks that it has started
             for task in tasks:
