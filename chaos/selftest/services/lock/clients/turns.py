@@ -475,10 +475,12 @@ class Turn:
 
     async def _renew_directly(self, acquired: Acquisition) -> None:
         fields = {"lease": acquired.held.lease, "ttl_ms": self._ttl_ms}
-        await self._calls.send(acquired.resources[0].shard, "renew", fields).future
+        with suppress(TenfoldError):  # A client whose queue is full refuses at once. The history has the outcome.
+            await self._calls.send(acquired.resources[0].shard, "renew", fields).future
 
     async def _release_directly(self, acquired: Acquisition) -> None:
         held = acquired.held
         resource = acquired.resources[0]
         fields = {"name": resource.lock_name, "lease": held.lease, "attempt": held.attempts[resource.lock_name]}
-        await self._calls.send(resource.shard, "release", fields).future
+        with suppress(TenfoldError):
+            await self._calls.send(resource.shard, "release", fields).future

@@ -14,6 +14,7 @@ from tenfold.chaos.selftest.services.lock.clients.names import LANES_PER_SHARD, 
 from tenfold.chaos.selftest.services.lock.clients.turns import Acquisition, Options, Turn
 from tenfold.chaos.selftest.sim.run import Options as RunOptions
 from tenfold.chaos.selftest.sim.run import Run
+from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ring.ring import shard_of
 
 
@@ -82,3 +83,14 @@ def test_a_holder_whose_lease_ran_out_during_a_pause_records_no_reliance(remaini
     turn._acquired.append(Acquisition(MagicMock(remaining_s=remaining_s), MagicMock(), [MagicMock()]))
     turn._record_reliance()
     assert clients.record_invocation.call_count == notes
+
+
+async def test_a_zombie_survives_a_client_whose_queue_is_full() -> None:
+    slot = MagicMock()
+    slot.client.lock.owners.new().name = "a.1"
+    turn = Turn(MagicMock(options=Options()), slot, MagicMock(), MagicMock(random=lambda: 0))
+    turn._calls = MagicMock()
+    turn._calls.send.side_effect = TenfoldError(Code.OVERLOADED, "the client's queue is full")
+    await turn._renew_directly(MagicMock())
+    await turn._release_directly(MagicMock())
+    assert [call.args[1] for call in turn._calls.send.call_args_list] == ["renew", "release"]
