@@ -52,7 +52,7 @@ LESSONS = MappingProxyType(
             "them, so this comparison denies a majority to any candidate that lacks one.",
             hint="Read the votes of the last election: a voter grants its vote although the candidate is behind. Then "
             "compare the new leader's log with the entries that the old leader had committed.",
-            options=f"--seed 6 --faults isolate,kill-leader {SMALL_RUN}",
+            options=f"--seed 29 --faults isolate,kill-leader {SMALL_RUN}",
             violation="incomplete leader",
         ),
     }
