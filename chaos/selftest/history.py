@@ -62,6 +62,8 @@ FAILED_FAST = "failed-fast"
 
 NEVER_NS = 1 << 62
 """A time after every event."""
+PROCESSES_PER_WORKER = 1_000_000
+"""Each worker has its own range of process numbers. A process number divided by this is the worker's number."""
 
 EventType = Literal["invoke", "ok", "fail", "info"]
 Json = Any
@@ -240,6 +242,8 @@ class Event(msgspec.Struct, omit_defaults=True, gc=False):
     """The zone of the client that makes a request, if that is known, or of a holder that is lost with its zone."""
     tries: int = 1
     """How often the client sent the request, if it repeats requests itself."""
+    pause_ms: int = 0
+    """In an invocation: how long the client itself will pause within the request, as in a slow upload."""
     lists: list[list[int]] | None = None
     """In the completion of a list-append transaction: the result of each of its reads."""
 
@@ -327,6 +331,7 @@ class Operation(msgspec.Struct, gc=False):
     unanswered_ns: int | None = None
     open_at_ns: int | None = None
     tries: int = 1
+    pause_ms: int = 0
     held: bool | None = None
     lists: list[list[int]] | None = None
     client: int = 0
@@ -680,6 +685,7 @@ def _make_operation(invocation: Event, completion: Event | None) -> Operation:
         lock_request=invocation.lock or LockFacts(),
         workload=invocation.workload,
         hidden_ms=invocation.hidden_ms,
+        pause_ms=invocation.pause_ms,
         client=invocation.client,
         argument=invocation.argument,
         zone=invocation.zone,

@@ -46,6 +46,14 @@ class FaultPeriod:
     """When the step began that ended a lasting fault, such as the restart, or 0 if none did."""
     client_zones: Sequence[str] = ()
     """The zones that were cut off together with their clients."""
+    workload: str = ""
+    """The workload that injected the fault into its own worker process, if the run has several."""
+
+    @property
+    def worker(self) -> int | None:
+        """The number of the worker process, such as 3 for `pause-holder` of `holder-3`. None for a node's fault."""
+        role, _, number = self.target.partition("-")
+        return int(number) if self.kind.endswith(f"-{role}") and number.isdecimal() else None
 
     @property
     def step(self) -> Step:
@@ -94,6 +102,7 @@ def find_fault_periods(history: History) -> list[FaultPeriod]:
             period = FaultPeriod(standard_fault_name(event.f), event.node, event.note or "", event.time, history.end_ns)
             period.joint_fault = event.joint_fault or ""
             period.entry = event.entry
+            period.workload = event.workload
             period.delay_ms = event.delay_ms
             period.cut_links = event.links or ()
             period.client_zones = event.client_zones or ()

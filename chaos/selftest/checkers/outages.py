@@ -2,7 +2,8 @@
 
 An outage is a time in which a part of the cluster had requests and answered none. A part is a shard, or a whole
 workload whose requests name no shard. A request counts as answered if it succeeded, or if the shard refused it, as for
-a condition that did not hold. Waiting for a lock or a message is no outage. `outage_causes.py` finds the causes.
+a condition that did not hold. Waiting for a lock or a message is no outage. Neither is a client's own delay: a pause in
+its upload, or a fault of its process. `outage_causes.py` finds the causes.
 """
 
 from __future__ import annotations
@@ -19,11 +20,12 @@ from msgspec import structs
 from tenfold.chaos.base.situations import Situation
 from tenfold.chaos.selftest.checkers.confidence import was_abandoned
 from tenfold.chaos.selftest.checkers.delivery import RECEIVE, RECEIVE_DEAD_LETTERS
-from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_reported_faults
+from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_fault_periods, find_reported_faults
 from tenfold.chaos.selftest.checkers.leaders import Interval
 from tenfold.chaos.selftest.checkers.result import SERVICE_ERRORS, counts_as_failed
-from tenfold.chaos.selftest.history import ABORTED_BY_CALLER, NEVER_NS, History, Operation
+from tenfold.chaos.selftest.history import ABORTED_BY_CALLER, NEVER_NS, PROCESSES_PER_WORKER, History, Operation
 from tenfold.cluster.errors import Code
+from tenfold.cluster.grouping import group_by_key
 
 LONG_OUTAGE_MS = 500
 """The reports list the parts that were unavailable for at least this long."""
@@ -76,10 +78,33 @@ class Stall(NamedTuple):
 
 
 def completed_requests(history: History) -> list[Operation]:
-    """Return the requests that ended, in the order of their ends."""
-    requests = [op for op in history.operations if op.completed_ns is not None and op.f not in NOT_REQUESTS]
+    """Return the requests that ended, in the order of their ends, and without the clients' own delays.
+
+    A request begins later by its own pause. One is left out if its process was paused or cut off meanwhile.
+    """
+    faults_by_worker = group_by_key((fault.worker, fault) for fault in find_fault_periods(history))
+    requests = [
+        _without_pause(request) if request.pause_ms else request
+        for request in history.operations
+        if request.completed_ns is not None
+        and request.f not in NOT_REQUESTS
+        and not _meets_any(request, faults_by_worker.get(request.process // PROCESSES_PER_WORKER, ()))
+    ]
     requests.sort(key=attrgetter("completed_ns"))
     return requests
+
+
+def _without_pause(request: Operation) -> Operation:
+    return structs.replace(request, invoked_ns=min(request.invoked_ns + request.pause_ms * 1_000_000, request.done_ns))
+
+
+def _meets_any(request: Operation, worker_faults: Sequence[FaultPeriod]) -> bool:
+    """Each workload numbers its workers separately."""
+    return any(
+        fault.start_ns < request.done_ns and request.invoked_ns < fault.end_ns
+        for fault in worker_faults
+        if fault.workload in ("", request.workload)
+    )
 
 
 def waits_on_purpose(request: Operation) -> bool:

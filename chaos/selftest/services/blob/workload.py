@@ -143,18 +143,29 @@ class BlobWorkload(register.RegisterWorkload):
         deleting = [client.slot.start(client.run(mean_pause_s), "deletions") for client in self._deleters]
         await self.run_clients([super().run(), *deleting])
 
+    def pause_ms_in_write(self, value: str) -> int:
+        _, pause_s = _plan_upload(value)
+        return round(pause_s * 1000)
+
     async def read_back(self) -> None:
         reading = [client.slot.start(client.read_back(), "read back") for client in self._deleters]
         await run_together([super().read_back(), *reading])
 
 
+def _plan_upload(value: str) -> tuple[int, float]:
+    """Return the size to which a value is padded, and the seconds for which its upload pauses."""
+    rng = random.Random(value)
+    size = rng.choice(VALUE_SIZES)
+    return size, UPLOAD_PAUSE_MAX_S * rng.random() if size > BYTES_BEFORE_PAUSE else 0.0
+
+
 async def _upload_pieces(value: str) -> AsyncIterator[bytes]:
     """Yield a padded value, with a pause after two blocks if it is larger."""
-    rng = random.Random(value)
-    data = value.encode().ljust(rng.choice(VALUE_SIZES))
+    size, pause_s = _plan_upload(value)
+    data = value.encode().ljust(size)
     yield data[:BYTES_BEFORE_PAUSE]
     if len(data) > BYTES_BEFORE_PAUSE:  # the first chunk is stored by now
-        await asyncio.sleep(UPLOAD_PAUSE_MAX_S * rng.random())
+        await asyncio.sleep(pause_s)
         yield data[BYTES_BEFORE_PAUSE:]
 
 

@@ -29,7 +29,15 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 import msgspec
 
 from tenfold.chaos.nemesis.effects import Effect
-from tenfold.chaos.selftest.history import MISMATCH, EventFields, EventType, Json, Recorder, make_header
+from tenfold.chaos.selftest.history import (
+    MISMATCH,
+    PROCESSES_PER_WORKER,
+    EventFields,
+    EventType,
+    Json,
+    Recorder,
+    make_header,
+)
 from tenfold.cluster.errors import Code, TenfoldError
 
 if TYPE_CHECKING:
@@ -270,8 +278,6 @@ def _completion_for(error: TenfoldError) -> Completion:
 # -- inside a worker process -------------------------------------------------------------------------------------------
 
 PR_SET_PDEATHSIG = 1  # See prctl(2).
-PROCESSES_PER_WORKER = 1_000_000
-"""Each worker has its own range of process numbers. A process number divided by this is the worker's number."""
 
 
 class WorkerConfig(msgspec.Struct, kw_only=True):

@@ -219,6 +219,10 @@ class RegisterWorkload(BaseWorkload):
     def on_acknowledged(self, key: str, value: str, version: int) -> None:
         """Take note of an acknowledged write. A delete has an empty value. Subclasses may override this."""
 
+    def pause_ms_in_write(self, value: str) -> int:
+        """Return how long the store pauses on purpose while it writes a value. Subclasses may override this."""
+        return 0
+
     async def execute(self, store: Store, f: str, key: str, request: EventFields) -> EventFields:
         """Send the operation `f` to the store, and return the fields of its completion.
 
@@ -255,7 +259,8 @@ class RegisterWorkload(BaseWorkload):
             own_version = seen_version if key == seen_key else ABSENT_VERSION
             request = _draw_request(f, next(values), lane.latest_version, own_version, rng)
             work = self.execute(store, f, key, request)
-            completion = await process.call(f, key, work, shard=lane.shard, **request)
+            pause_ms = self.pause_ms_in_write(request["value"]) if request.get("value") else 0
+            completion = await process.call(f, key, work, shard=lane.shard, pause_ms=pause_ms, **request)
             lane.observe(key, f, completion)
             if f != "get" and completion.type == "ok" and completion.version:
                 self.on_acknowledged(key, request.get("value", ""), completion.version)

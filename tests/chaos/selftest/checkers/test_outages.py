@@ -3,8 +3,8 @@
 import pytest
 
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
-from tenfold.chaos.selftest.checkers.outages import find_outages
-from tenfold.chaos.selftest.history import Event, History, Operation, make_header
+from tenfold.chaos.selftest.checkers.outages import find_outages, find_stalls
+from tenfold.chaos.selftest.history import PROCESSES_PER_WORKER, Event, History, Operation, make_header
 from tenfold.chaos.selftest.report.experiment_page import write_experiment_report
 from tenfold.chaos.selftest.report.summary import format_summary, write_report
 from tenfold.chaos.selftest.verdict import check_history
@@ -71,6 +71,31 @@ def test_an_outage_needs_no_fault(calls, longest_ms, tmp_path):
     check = check_history(history_with_a_kill(calls), tmp_path)
     assert check.result.max_unavailable_ms == longest_ms
     assert [outage.cause for outage in check.outages] == ["unexplained"] * bool(longest_ms)
+
+
+@pytest.mark.parametrize(("pause_ms", "longest_ms"), [(2900, 0), (1000, 2000)])
+def test_a_pause_within_an_upload_is_no_outage(pause_ms, longest_ms, tmp_path):
+    history = history_with_a_kill([(2000, 5000)])
+    history.operations[0].pause_ms = pause_ms
+    assert check_history(history, tmp_path).result.max_unavailable_ms == longest_ms
+
+
+@pytest.mark.parametrize("fault", ["pause-holder", "cut-holder"])
+@pytest.mark.parametrize(
+    ("target", "workload", "until_ms", "longest_ms"),
+    [
+        ("holder-2", "lock", 4900, 0),
+        ("holder-1", "lock", 4900, 3000),
+        ("holder-2", "queue", 4900, 3000),
+        ("holder-2", "lock", 1900, 3000),
+    ],
+)
+def test_a_request_that_meets_a_fault_of_its_own_process_is_no_outage(fault, target, workload, until_ms, longest_ms):
+    history = history_with_a_kill([(2000, 5000)])
+    history.operations[0].process, history.operations[0].workload = 2 * PROCESSES_PER_WORKER + 1, workload
+    steps = [(1000, "invoke"), (until_ms, "ok")]
+    history.faults += [Event(0, at * MS, "nemesis", type, fault, node=target, workload="lock") for at, type in steps]
+    assert max((stall.length_ns for stall in find_stalls(history)), default=0) == longest_ms * MS
 
 
 def test_both_reports_say_what_a_fault_means(tmp_path):

@@ -22,10 +22,9 @@ from __future__ import annotations
 import msgspec
 
 from tenfold.chaos.selftest.checkers.leaders import ShardOutages, clip_intervals, covered_ms, lag_intervals
-from tenfold.chaos.selftest.history import NEVER_NS, History, Operation
+from tenfold.chaos.selftest.history import NEVER_NS, PROCESSES_PER_WORKER, History, Operation
 from tenfold.chaos.selftest.services.lock.checks.evidence import Evidence
 from tenfold.chaos.selftest.services.lock.holds import Hold, Invariant, Renewal
-from tenfold.chaos.selftest.workloads.generic.clients import PROCESSES_PER_WORKER
 
 FREED_WITHIN_MS = 500.0
 EARLY_TOLERANCE_MS = 1.0

@@ -31,7 +31,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from tenfold.chaos.selftest.history import LockFacts
+from tenfold.chaos.selftest.history import PROCESSES_PER_WORKER, LockFacts
 from tenfold.chaos.selftest.services.lock.clients.names import LANES_PER_SHARD, Lane, Resource
 from tenfold.chaos.selftest.services.lock.clients.recording import (
     RecordCompletion,
@@ -41,7 +41,6 @@ from tenfold.chaos.selftest.services.lock.clients.recording import (
 )
 from tenfold.chaos.selftest.services.lock.holds import CONFIRM, HOLDER, LONG_TTL_MS, REMOTE, TOO_SLOW
 from tenfold.chaos.selftest.workloads.generic.clients import (
-    PROCESSES_PER_WORKER,
     BaseWorkload,
     Completion,
     LogicalProcess,
