@@ -350,6 +350,13 @@ def _free_moments(evidence: Evidence, name: str) -> Iterator[Observation]:
     """Yield the feed events at which the lock had no holder and certainly no lock-delay."""
     attempts = evidence.acquires[name]
     attempts_with_delay = {attempt for attempt, calls in attempts.items() if calls[0].lock_request.delay_ms}
+    # The holds of an expired lease may be removed one by one, so a reentrant one can outlast the one with the delay.
+    leases_with_delay = {lease for lease, _ in attempts_with_delay}
+    attempts_with_delay |= {
+        (lease, number)
+        for (lease, number), calls in attempts.items()
+        if calls[0].lock_request.reentrant and lease in leases_with_delay
+    }
     first_call, *_ = next(iter(attempts.values()))
     shard = first_call.shard or 0
     last_holder: AttemptId | None = None  # None if it is unknown

@@ -9,6 +9,10 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tests.chaos.selftest.services.lock.script import Script
 
 WAITERS = "take A 5; 10 b:ask B; c:ask C; 100 release A 8;"
+REENTRY_EXPIRES = (
+    "a:ask A attempt=2 reentrant=yes; granted a 5; b:ask B; 1010 held A 5 index=8 attempt=2; 1050 free 9; "
+    "1310 held B 12; granted b 12 2200 queued=7"
+)
 OLD_CLIENT_HOLDS = "a:ask A lacks_renewals=yes; held A 5; done a token=5 until_ns=900000000;"
 FULL_SEMAPHORE = "take A 5 mode=semaphore capacity=2; 10 take B 6 mode=semaphore capacity=2;"
 UNNOTICED_GRANT = "take A 5; 10 b:ask B; renew B; 20 release A 8; held B 8;"
@@ -48,6 +52,12 @@ HOLDS = [
     ("live lease is unknown", "take A 5 mode=shared; 100 renew A UNKNOWN_LEASE", "early"),
     ("grant after the lock-delay", "take A 5 delay_ms=300; 1050 free 8; 1300 take B 9", ""),
     ("grant during the lock-delay", "take A 5 delay_ms=300; 1050 free 8; 1100 take B 9", "delay"),
+    (
+        "waiter waits through the lock-delay of a hold that was re-entered",
+        f"take A 5 delay_ms=300; {REENTRY_EXPIRES}",
+        "",
+    ),
+    ("waiter waits after a re-entered hold without a lock-delay", f"take A 5; {REENTRY_EXPIRES}", "fairness"),
     (
         "lock-delay applies only after a loss, and waiters wait through it",
         "take A 5 delay_ms=300; 10 release A 8; free 8; 20 take B 9 delay_ms=300; c:ask C; 1020 free 12; "
