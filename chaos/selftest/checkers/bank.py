@@ -35,7 +35,7 @@ TOTAL_BALANCE = INITIAL_BALANCE * len(ACCOUNTS)
 WAIT_S_MAX = 5.0
 """The longest wait of a transfer without faults. It may wait longer only if others make progress meanwhile."""
 STALL_S = 1.0
-"""A time of this length in which no transfer succeeds is a stall. A deadlock stalls until a transaction times out."""
+"""A time of this length in which no transfer is answered is a stall. A deadlock lasts until a transaction times out."""
 SLOW_READ_S = STALL_S / 10
 """A contended transfer sends up to ten times the requests of a read, so such slowness alone explains a stall."""
 
@@ -236,9 +236,9 @@ def find_long_waits(transfers: Sequence[Operation]) -> Iterator[Witness]:
     A transfer that took longer than `WAIT_S_MAX` is a violation if stalls make up more than half of that time, or if it
     ended without an answer. An answer is a success, or a refusal for insufficient funds (`CONDITION_FAILED`).
     """
-    successes_ns = sorted(transfer.done_ns for transfer in transfers if transfer.type == "ok")
+    answers_ns = sorted(transfer.done_ns for transfer in transfers if _was_answered(transfer))
     for transfer in transfers:
-        progress_ns = [time_ns for time_ns in successes_ns if transfer.invoked_ns < time_ns < transfer.done_ns]
+        progress_ns = [time_ns for time_ns in answers_ns if transfer.invoked_ns < time_ns < transfer.done_ns]
         times_ns = [transfer.invoked_ns, *progress_ns, transfer.done_ns]
         gaps_s = [(later - earlier) / 1e9 for earlier, later in pairwise(times_ns)]
         waited_s = sum(gaps_s)

@@ -188,6 +188,14 @@ def test_a_late_refusal_for_insufficient_funds_is_not_starvation(error, violatio
     assert len(list(find_long_waits([refused, *others]))) == violations
 
 
+@pytest.mark.parametrize(("error", "violations"), [("CONDITION_FAILED", 0), ("TRANSACTION_CONFLICT", 1)])
+def test_refusals_of_other_transfers_for_insufficient_funds_are_progress(error, violations):
+    ends_ns = [index * 500_000_000 for index in range(1, 12)]
+    others = [Operation(0, "transfer", "bank", "fail", 0, 1, ns - 1, ns, MOVED, error=error) for ns in ends_ns]
+    waiting = Operation(0, "transfer", "bank", "ok", 0, 1, 0, 6 * 10**9, MOVED)
+    assert len(list(find_long_waits([waiting, *others]))) == violations
+
+
 async def test_a_transfer_that_cannot_be_planned_after_healing_is_recorded_as_failed(tmp_path):
     class UnreadableBank:
         async def plan(self, *arguments, deadline_s):
