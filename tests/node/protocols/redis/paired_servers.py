@@ -6,6 +6,7 @@ import subprocess
 import time
 from contextlib import asynccontextmanager, closing, contextmanager
 
+from tenfold.cluster.local.free_ports import free_ports
 from tests.node.protocols.redis.redis_fuzz import RawClient, as_in_redis_7_0, comparable
 
 
@@ -54,9 +55,7 @@ async def connected(world, redis_port, db, proto, node="n1"):
 @contextmanager
 def redis_server(directory, program="redis-server"):
     """Run a real server, and yield its port."""
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port = probe.getsockname()[1]
+    (port,) = free_ports(1)  # An ephemeral port could be reserved for a node before the server has bound it.
     options = ["--bind", "127.0.0.1", "--port", str(port), "--save", "", "--hz", "500"]
     server = subprocess.Popen([program, *options], cwd=directory, stdout=subprocess.DEVNULL)
     try:
