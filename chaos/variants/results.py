@@ -31,7 +31,7 @@ class Variant:
     def estimate_at(self, figure: Figure, faults: float) -> Estimate:
         """Return a measured figure as it would be with this many faults, if it grew in proportion to them."""
         measured = (run.figures for run in self.runs if figure.name in run.figures)
-        return Estimate.of([own[figure.name] * faults / max(1, own[FAULTS.name]) for own in measured])
+        return Estimate.of([figures[figure.name] * faults / max(1, figures[FAULTS.name]) for figures in measured])
 
 
 class Cell(NamedTuple):
@@ -92,8 +92,8 @@ class Results:
         comparison = compare(baseline, estimate, figure.scale)
         if figure.grows_with_faults and (comparison.is_apart or comparison.is_notable):
             faults = max(1, self.baseline.runs[0].figures[FAULTS.name])
-            first, other = (one.estimate_at(figure, faults) for one in (self.baseline, variant))
-            if compare(first, other, figure.scale).text != comparison.text:
+            scaled_baseline = self.baseline.estimate_at(figure, faults)
+            if compare(scaled_baseline, variant.estimate_at(figure, faults), figure.scale).text != comparison.text:
                 comparison = comparison._replace(change=Change.UNEQUAL_FAULTS)
         return Cell(estimate, comparison)
 

@@ -12,7 +12,7 @@ INTERVAL_S = 0.02
 
 
 def record(options, directory, *, outage_s, loses_write=False, pauses=0, elections=1, progress=lambda line: None):
-    """One client puts, a node is killed, the next put waits for `outage_s`, and the puts go on. Returns the check.
+    """One client puts, a node is killed, the next put waits for `outage_s`, and more puts follow. Returns the check.
 
     The `pauses` come last. A run with zones begins with a rebalance.
     """
