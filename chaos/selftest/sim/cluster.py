@@ -123,6 +123,8 @@ class SimCluster:
         self.topology = topology
         self._zone_cycle = zones
         self.has_drawn_limits = limits is not DEFAULT
+        self.cpu_speed = 1
+        """Divides the time that the nodes' work takes; see `Host.clock_read_cost_s`."""
         self.shards = shards
         """The number of data shards. Their ids start at 1, after the metadata shard."""
         self.founding_replicas = replicas
@@ -304,7 +306,7 @@ class SimCluster:
 
         clock: PreciseClock = host.clock
         if host.clock_read_cost_s:
-            clock = BusyClock(host.clock, self.loop.spend, host.clock_read_cost_s)
+            clock = BusyClock(host.clock, self.loop.spend, host.clock_read_cost_s / self.cpu_speed)
         return Ports(
             disk=host.storage.attach_disk(now),
             open_state=lambda: host.storage.attach_state(now),

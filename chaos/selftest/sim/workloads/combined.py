@@ -61,6 +61,8 @@ class CombinedWorkload:
     def __init__(
         self, cluster: SimCluster, seed: int, profile: FaultProfile, *, clients: int, rate_per_s: int, duration_s: float
     ) -> None:
+        # The slowest CPU that a seed can draw suits one workload. With many, each request would wait for a second.
+        cluster.cpu_speed = len(self.classes)
         rate_per_workload = max(1, rate_per_s // len(self.classes))
         self.parts = [
             workload_class(cluster, seed, profile, clients=clients, rate_per_s=rate_per_workload, duration_s=duration_s)

@@ -21,6 +21,7 @@ from tenfold.chaos.selftest.sim.faults.schedule import (
     kinds_for_seed,
 )
 from tenfold.chaos.selftest.sim.faults.toolkit import Fault
+from tenfold.chaos.selftest.sim.host import CLOCK_READ_COSTS_S
 from tenfold.chaos.selftest.sim.knobs import FLOORS, draw_limits
 from tenfold.chaos.selftest.sim.run import Options, Run, run_seed
 from tenfold.chaos.selftest.sim.services.kv.simulation import KvWorkload
@@ -99,6 +100,12 @@ def test_all_workloads_at_once(seed):
     histories = run.workload.file.getvalue()
     assert histories.count(b'"format"') == len(all_workloads())
     assert all(b'"f":"%s"' % operation in histories for operation in (b"cas", b"acquire", b"believe", b"release"))
+
+
+@pytest.mark.extended
+def test_all_workloads_leave_the_slowest_hosts_time_to_renew_the_lease_of_postgres():
+    run, _ = run_passing_seed(614115450, 4.0, kinds=(), workload="all")
+    assert max(CLOCK_READ_COSTS_S) in {host.clock_read_cost_s for host in run.cluster.hosts.values()}
 
 
 @pytest.mark.long
