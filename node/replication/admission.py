@@ -83,6 +83,7 @@ class Flow:
         """Start `work` once it has a seat, and return its result.
 
         Raises TenfoldError(OVERLOADED) if it gets no seat, or if `has_caller_left` returns True before it has ended.
+        Work that has not started by then never starts.
         """
         request = _Request(has_caller_left, self._now())
         interrupt = asyncio.timeout(None)
@@ -94,7 +95,7 @@ class Flow:
             else:
                 await self._wait_for_seat(request)
             async with interrupt as request.interrupt:
-                result = await self._run_in_slices(work)
+                result = await self._run_in_slices(request, work)
             is_answered = True
             return result
         except TimeoutError:
@@ -143,7 +144,7 @@ class Flow:
                 request.seated.set_result(None)
 
     @types.coroutine
-    def _run_in_slices(self, work: Callable[[], Awaitable[T]]) -> Generator[Any, None, T]:
+    def _run_in_slices(self, request: _Request, work: Callable[[], Awaitable[T]]) -> Generator[Any, None, T]:
         """Await `work()`, and wait for a turn before each of its steps, unless it is the only request of its flow.
 
         This passes on what the work's coroutine yields to its task, and what the task raises in return. The last step
@@ -151,6 +152,8 @@ class Flow:
         """
         if len(self.running) > 1:
             yield from self._wait_for_turn().__await__()
+            if request.interrupt is None:  # Its turn has overtaken the interruption, which would refuse started work.
+                raise self._abandon()
         steps = work().__await__()
         try:
             awaited = next(steps)

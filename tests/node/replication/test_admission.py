@@ -104,6 +104,23 @@ async def test_a_read_ends_when_its_caller_has_left_whether_it_runs_or_waits():
     await cancel(reads)
 
 
+async def test_work_whose_turn_comes_as_its_caller_leaves_is_refused_without_starting():
+    node = Node()
+    first = node.start("first", forever)
+    await advance_time(0)
+    turn = asyncio.get_running_loop().create_future()
+    node.admission.slices.turn = lambda: turn
+
+    def give_turn_and_leave():
+        turn.set_result(None)
+        return True
+
+    with pytest.raises(TenfoldError) as refusal:
+        await node.admission.run("toy", "Scan", lambda: node.started.append("write") or forever(), give_turn_and_leave)
+    assert refusal.value.definite and node.started == ["first"]
+    await cancel([first])
+
+
 async def test_once_a_caller_has_given_up_the_newest_read_goes_first():
     node = Node()
     reads = node.burst(100, lambda: answer_after(0.1))
