@@ -121,6 +121,14 @@ class Watcher:
             in_gap = any(gap.shard == shard and gap.after < version <= gap.floor for gap in self._gaps)
             if write.type == "ok" and reported != write.value and not in_gap:
                 violations.append(
-                    f"the watch reported {reported!r} for version {version} of {write.key}, not {write.value!r}"
+                    f"version {version} of {write.key} was {_describe_event(write.value or '')}, "
+                    f"but the watch reported {_describe_event(reported)}"
                 )
         return violations
+
+
+def _describe_event(value: str | None) -> str:
+    """Name the event that has this value. A delete has the empty one, and None means that there was no event."""
+    if value is None:
+        return "nothing"
+    return f"a put of {value!r}" if value else "a delete"

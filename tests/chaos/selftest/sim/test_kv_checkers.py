@@ -39,7 +39,10 @@ def test_a_watcher_detects_duplicate_reordered_and_wrong_events():
     for version in (10, 12, 11, 12):
         watcher.record(put_event(version))
     assert [line.rpartition(" of k ")[2] for line in watcher.violations] == ["after 12", "twice"]
-    assert "not 'other'" in watcher.check([write(10, "other")])[0]
+    assert watcher.check([write(10, "other"), write(13, "")]) == [
+        "version 10 of k was a put of 'other', but the watch reported a put of 'v10'",
+        "version 13 of k was a delete, but the watch reported nothing",
+    ]
     watcher.record(put_event(13, "v12"))
     assert "one write took effect twice" in watcher.check([write(12, "v12")])[0]
 
