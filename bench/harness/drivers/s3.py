@@ -62,10 +62,7 @@ class S3Client:
             url = self._endpoint.url + path
             data = stream_body() if body else None
             async with self._session.request(method, url, headers=headers, data=data) as response:
-                content = await response.read()
-            if not response.ok or content != reply:
-                shown = content[:SHOWN_REPLY_BYTES_MAX]
-                raise RuntimeError(f"{method} {url} got an unexpected reply with status {response.status}: {shown!r}")
+                await _check_reply(response, reply)
             return 1
 
         return send
@@ -73,6 +70,25 @@ class S3Client:
     def _sign(self, method: str, path: str, body_hash: str) -> dict[str, str]:
         url, user, secret = self._endpoint
         return signed_headers(user, secret, "s3", method, urlsplit(url).netloc, path, body_hash)
+
+
+async def _check_reply(response: aiohttp.ClientResponse, expected: bytes) -> None:
+    """Raise RuntimeError unless the request has succeeded with the body `expected`.
+
+    Each chunk is compared as it arrives. Joining those of a large object would double the client's CPU time.
+    """
+    offset, unexpected = 0, b""
+    while not response.content.at_eof():
+        chunk, _ = await response.content.readchunk()
+        if not expected.startswith(chunk, offset):
+            unexpected = chunk
+            break
+        offset += len(chunk)
+    if not response.ok or unexpected or offset != len(expected):
+        raise RuntimeError(
+            f"{response.method} {response.url} got an unexpected reply with status {response.status}, "
+            f"from byte {offset}: {unexpected[:SHOWN_REPLY_BYTES_MAX]!r}"
+        )
 
 
 def signed_headers(
