@@ -16,10 +16,11 @@ from __future__ import annotations
 
 import asyncio
 import random
+import resource
 import time
 from collections import Counter, deque
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import accumulate
@@ -27,6 +28,7 @@ from itertools import accumulate
 import msgspec
 import psutil
 
+from tenfold.chaos.base.cpu_meter import CpuMeter
 from tenfold.chaos.base.open_loop import run_open_loop
 from tenfold.chaos.base.statistics import percentile
 from tenfold.client.cli.output import note
@@ -115,6 +117,9 @@ class Phase:
     client_cpu_s: float = 0.0
     latencies: list[float] = field(default_factory=list)
     failures: Counter[str] = field(default_factory=Counter)
+    host_share: float = 0.0
+    """The share of the host's CPU time that any process used while the timers last ran. `total` leaves it out."""
+    _host_meter: CpuMeter | None = field(default=None, init=False, repr=False, compare=False)
 
     @classmethod
     def total(cls, phases: Sequence[Phase]) -> Phase:
@@ -135,6 +140,7 @@ class Phase:
         This subtracts each clock's reading from its total, and `stop_timers` adds the later reading. The three totals
         are therefore meaningless in between.
         """
+        self._host_meter = CpuMeter()
         self.seconds -= time.perf_counter()
         self.nodes_cpu_s -= usage.cpu_seconds()
         self.client_cpu_s -= time.process_time()
@@ -144,6 +150,8 @@ class Phase:
         self.seconds += time.perf_counter()
         self.nodes_cpu_s += usage.cpu_seconds()
         self.client_cpu_s += time.process_time()
+        if self._host_meter is not None:
+            self.host_share = self._host_meter.take_share()
 
     @property
     def per_second(self) -> float:
@@ -156,12 +164,20 @@ class Phase:
 
     @property
     def client_cpu_us(self) -> float:
-        """This process's CPU time per operation."""
+        """The client's CPU time per operation."""
         return self.client_cpu_s * 1e6 / max(self.operations, 1)
 
     def latency_ms(self, quantile: float) -> float:
         """Return a quantile of the latencies, such as 0.99 for the p99."""
         return percentile(self.latencies, quantile) * 1000
+
+    def cpu_figures(self, name: str) -> Figures:
+        """Return how many cores the client and the servers kept busy, and how busy the host was, for system `name`."""
+        return {
+            f"{name}_client_cores": self.client_cpu_s / self.seconds,
+            f"{name}_nodes_cores": self.nodes_cpu_s / self.seconds,
+            f"{name}_host_share": self.host_share,
+        }
 
     def to_document(self) -> dict[str, object]:
         """Return the rounded measurements for the JSON report."""
@@ -179,6 +195,21 @@ class Phase:
 
 Measurement = Callable[[], Awaitable[Phase]]
 """Measures one system for one window of time."""
+
+
+@contextmanager
+def time_client_program(usage: ProcessUsage) -> Iterator[Phase]:
+    """Yield a phase that lasts as long as the block. A child process that ends in the block counts as the client."""
+
+    def children_cpu_s() -> float:
+        children = resource.getrusage(resource.RUSAGE_CHILDREN)
+        return children.ru_utime + children.ru_stime
+
+    phase = Phase(client_cpu_s=-children_cpu_s())
+    phase.start_timers(usage)
+    yield phase
+    phase.stop_timers(usage)
+    phase.client_cpu_s += children_cpu_s()
 
 
 class LoadGenerator:
@@ -388,7 +419,7 @@ async def measure_round(title: str, measurements: Mapping[str, Measurement]) -> 
     """Run the measurements one after another and log their throughput.
 
     In the result, NAME is the operations per second. NAME_nodes_cpu_us, NAME_client_cpu_us, NAME_p50_ms and
-    NAME_p99_ms are the costs and latencies.
+    NAME_p99_ms are the costs and latencies. `Phase.cpu_figures` adds the use of the cores.
     """
     phases = {name: await measurement() for name, measurement in measurements.items()}
     log_figures(title, {name: phase.per_second for name, phase in phases.items()})
@@ -399,6 +430,7 @@ async def measure_round(title: str, measurements: Mapping[str, Measurement]) -> 
         figures[f"{name}_client_cpu_us"] = phase.client_cpu_us
         figures[f"{name}_p50_ms"] = phase.latency_ms(0.5)
         figures[f"{name}_p99_ms"] = phase.latency_ms(0.99)
+        figures |= phase.cpu_figures(name)
     return figures
 
 

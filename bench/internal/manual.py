@@ -3,7 +3,8 @@
 The page marks the place for a benchmark's figures with the lines `<!-- figures: NAME -->` and `<!-- end -->`. A report
 of targets replaces the rows that it has measured and keeps the others, so the parts of `compare` can run separately.
 A report of `replication --only` likewise replaces only the answers that it has. The table of the six services, in the
-block `services`, is replaced only by a report of `compare` that has measured all of its rows.
+block `services`, is replaced only by a report of `compare` that has measured all of its rows. The block
+`compare` does not repeat them.
 
 A target is a measured figure with its bound. Reports list their targets under the released name `findings`.
 """
@@ -41,7 +42,9 @@ def update_page(page: str, report: Document) -> str:
     if name == "replication":
         figures = _merge_replication(old_text=block[1], report=report)
     else:
-        figures = _merge_targets(old_table=block[1], targets=report["findings"])
+        figures = _merge_targets(
+            old_table=block[1], targets=report["findings"], omitted=report.get("services", {}).get("names", ())
+        )
     return _replace_block(block, figures)
 
 
@@ -114,16 +117,18 @@ def _render_answer(section: Document) -> str:
     return f"{answer}\n\n{_render_table(headings, list(map(_render_row, table['rows'])))}"
 
 
-def _merge_targets(old_table: str, targets: Sequence[Document]) -> str:
-    """Return `old_table` with the row of each measured target replaced, or added at the end."""
+def _merge_targets(old_table: str, targets: Sequence[Document], omitted: Sequence[str]) -> str:
+    """Return `old_table` with the row of each measured target replaced or appended, except those named in `omitted`."""
     old_rows = old_table.splitlines()[TABLE_HEADER_LINES:]
     rows = {_first_cell(row): row for row in old_rows}
     for target in targets:
-        if target["figure"] is not None:
+        label = target.get("label", target["name"])
+        if target["name"] in omitted:
+            rows.pop(label, None)
+        elif target["figure"] is not None:
             unit = target["unit"]
             spread = " to ".join(map(_format_number, target.get("spread") or ())) or "-"
             result = f"{_format_number(target['figure'])} {unit}".rstrip()
-            label = target.get("label", target["name"])
             rows[label] = _render_row([label, result, spread, BETTER_BY_BOUND[target["bound_is"]]])
     return _render_table(TARGET_COLUMNS, list(rows.values()))
 

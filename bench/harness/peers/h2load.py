@@ -8,7 +8,7 @@ import struct
 import tempfile
 from pathlib import Path
 
-from tenfold.bench.harness.load import Phase, ProcessUsage, default_warmup_s
+from tenfold.bench.harness.load import Phase, ProcessUsage, default_warmup_s, time_client_program
 from tenfold.bench.harness.peers.servers import capture_stdout
 
 CONNECTIONS_MAX = 4
@@ -34,10 +34,8 @@ async def measure_grpc(url: str, message: bytes, callers: int, usage: ProcessUsa
 
     A call counts if its HTTP status is 200, which it also is for most gRPC errors.
     """
-    phase = Phase()
-    phase.start_timers(usage)
-    output, phase.latencies = await _run_h2load(url, message, callers, seconds)
-    phase.stop_timers(usage)
+    with time_client_program(usage) as phase:
+        output, phase.latencies = await _run_h2load(url, message, callers, seconds)
     if not phase.latencies:
         raise RuntimeError(f"h2load: {output[-SHOWN_OUTPUT_CHARS_MAX:]}")
     phase.operations = len(phase.latencies)

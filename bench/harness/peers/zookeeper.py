@@ -15,7 +15,14 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from tenfold.bench.harness.load import DRAIN_SECONDS_MAX, Measurement, Phase, ProcessUsage, default_warmup_s
+from tenfold.bench.harness.load import (
+    DRAIN_SECONDS_MAX,
+    STALL_SECONDS_MAX,
+    Measurement,
+    Phase,
+    ProcessUsage,
+    default_warmup_s,
+)
 from tenfold.bench.harness.peers import jvm
 from tenfold.bench.harness.peers.servers import HOST, ServerGroup, describe_missing_package, enter_temporary_directory
 from tenfold.cluster.local.free_ports import free_ports
@@ -105,7 +112,10 @@ class ZooKeeperClient:
         return all(client.connected for client in self._clients)
 
     async def measure(self, callers: int, usage: ProcessUsage, *, seconds: float, warmup_s: float) -> Phase:
-        """Measure like `load.measure`, with a create and a delete as one operation. Raises RuntimeError on errors."""
+        """Measure like `load.measure`, with a create and a delete as one operation. Raises RuntimeError on errors.
+
+        If no operation ends in time, as when the disk stalls, the phase lasts up to `STALL_SECONDS_MAX` for the first.
+        """
         chains = _CallbackChains()
         for number in range(callers):
             chains.create_and_delete(self._clients[number % len(self._clients)], f"/bench-{number}")
@@ -115,6 +125,10 @@ class ZooKeeperClient:
             warmup_operations = len(chains.latencies)
             phase.start_timers(usage)
             await asyncio.sleep(seconds)
+            stall_deadline = time.monotonic() + STALL_SECONDS_MAX - seconds
+            while len(chains.latencies) == warmup_operations and time.monotonic() < stall_deadline:
+                chains.raise_first_error()
+                await asyncio.sleep(DRAIN_POLL_S)
             phase.stop_timers(usage)
             phase.latencies = chains.latencies[warmup_operations:]
             phase.operations = len(phase.latencies)

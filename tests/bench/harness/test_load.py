@@ -3,6 +3,7 @@
 import asyncio
 import os
 import socket
+import sys
 import time
 from functools import partial
 from types import SimpleNamespace
@@ -16,7 +17,7 @@ from tenfold.bench.harness import load
 from tenfold.bench.harness.load import Phase, ProcessUsage, measure_round
 from tenfold.bench.harness.peers import tcp
 from tenfold.bench.harness.peers.rabbitmq import QuorumQueue
-from tenfold.bench.harness.peers.servers import ServerGroup
+from tenfold.bench.harness.peers.servers import ServerGroup, capture_stdout
 from tenfold.bench.harness.peers.zookeeper import ZooKeeperClient
 from tenfold.bench.studies.compare.comparisons.queue import Rendezvous, rabbitmq_cycle, tenfold_cycle
 from tenfold.chaos.base.statistics import percentile
@@ -205,6 +206,20 @@ def zookeeper_client(clients):
     return client
 
 
+async def test_a_window_of_zookeeper_lasts_until_an_operation_has_ended():
+    stalled = FakeKazooClient()
+    create = stalled.create_async
+
+    def create_late(path, value):
+        rawlink = partial(asyncio.get_running_loop().call_later, 0.02, create(path, value).rawlink)
+        return SimpleNamespace(rawlink=rawlink)
+
+    stalled.create_async = create_late
+    async with asyncio.timeout(LIMIT_S):
+        phase = await zookeeper_client([stalled]).measure(1, ProcessUsage([]), seconds=0, warmup_s=0)
+    assert phase.operations > 0
+
+
 async def test_chains_of_creates_and_deletes_are_measured_like_any_load(monkeypatch):
     async def sleep(seconds):
         """Count a millisecond as one turn of the event loop, in which each chain completes one request."""
@@ -355,6 +370,16 @@ async def test_a_rendezvous_skips_a_cancelled_waiter():
     async with asyncio.timeout(LIMIT_S):
         await rendezvous.offer(None)
         await waiting
+
+
+async def test_the_cpu_time_of_a_client_program_counts_as_the_clients():
+    spin = "import time\nwhile time.process_time() < 0.05: pass"
+    own_before_s = time.process_time()
+    with load.time_client_program(ProcessUsage([])) as phase:
+        await capture_stdout(sys.executable, "-S", "-c", spin)
+    own_s = time.process_time() - own_before_s
+    assert phase.client_cpu_s > 0.05 > phase.nodes_cpu_s and phase.client_cpu_s - own_s > 0.04
+    assert phase.host_share > 0
 
 
 async def test_a_round_runs_its_measurements_in_order():

@@ -11,14 +11,14 @@ from __future__ import annotations
 
 import json
 import random
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack, closing
 from importlib.util import find_spec
 from itertools import cycle, islice
 from typing import NamedTuple
 
 from tenfold.bench.harness.cluster import KEY_BYTES, VALUE_BYTES, BenchCluster, RandomData
-from tenfold.bench.harness.load import Figures, ProcessUsage, log_figures, measure_window
+from tenfold.bench.harness.load import Figures, Phase, ProcessUsage, log_figures, measure_window, time_client_program
 from tenfold.bench.harness.peers.redis import RedisServers, describe_missing
 from tenfold.bench.harness.peers.servers import HOST, capture_stdout, enter_temporary_directory
 from tenfold.bench.harness.redis_connections import OK_REPLY, ONE_REPLICA_REPLY, WAIT_FOR_ONE_REPLICA, RedisConnections
@@ -74,8 +74,7 @@ async def compare_with_redis(rounds: int, seconds: float) -> list[Comparison]:
             for number in range(1, rounds + 1):
                 for case, costs in (await _measure_cpu_round(cluster, plain, number, seconds)).items():
                     cpu_results[case].append(costs)
-                durable_results.append(await _measure_durable_round(cluster, synced, seconds))
-                log_figures(f"round {number}, durable SET/s", durable_results[-1])
+                durable_results.append(await _measure_durable_round(cluster, synced, number, seconds))
     comparisons = []
     for (command, pipeline), results in cpu_results.items():
         name = f"cache, {command.upper()} with -P {pipeline}, CPU against Redis"
@@ -110,13 +109,15 @@ async def _measure_cpu_round(
     costs_by_case: dict[CpuCase, Figures] = {}
     for case in CPU_CASES:
         count = round(seconds * COMMANDS_PER_S_BY_PIPELINE[case.pipeline])
-        costs = {
-            system: await _measure_cpu_us(endpoint, usage, case.command, case.pipeline, count)
-            for system, (endpoint, usage) in servers.items()
-        }
-        costs_by_case[case] = costs
+        phases = {system: await _measure_commands(*server, case, count) for system, server in servers.items()}
+        costs = {system: phase.nodes_cpu_us for system, phase in phases.items()}
+        costs_by_case[case] = costs | _list_cpu_figures(phases)
         log_figures(f"round {number}, {case.command} -P {case.pipeline}, CPU us/command", costs, ".1f")
     return costs_by_case
+
+
+def _list_cpu_figures(phases: Mapping[str, Phase]) -> Figures:
+    return {key: value for system, phase in phases.items() for key, value in phase.cpu_figures(system).items()}
 
 
 def _endpoints_by_node(cluster: BenchCluster) -> dict[str, Endpoint]:
@@ -154,11 +155,12 @@ async def _find_key_owner(cluster: BenchCluster) -> Endpoint:
     return endpoints[owner]
 
 
-async def _measure_cpu_us(endpoint: Endpoint, usage: ProcessUsage, command: str, pipeline: int, count: int) -> float:
-    """Run redis-benchmark, and return the CPU time per command of the processes in `usage`, in microseconds."""
-    cpu_before_s = usage.cpu_seconds()
-    await _run_redis_benchmark(endpoint, command, pipeline, count)
-    return (usage.cpu_seconds() - cpu_before_s) * 1e6 / count
+async def _measure_commands(endpoint: Endpoint, usage: ProcessUsage, case: CpuCase, count: int) -> Phase:
+    """Let redis-benchmark send `count` commands to the servers in `usage`."""
+    with time_client_program(usage) as phase:
+        await _run_redis_benchmark(endpoint, case.command, case.pipeline, count)
+    phase.operations = count
+    return phase
 
 
 async def _run_redis_benchmark(endpoint: Endpoint, command: str, pipeline: int, count: int) -> None:
@@ -173,19 +175,21 @@ async def _run_redis_benchmark(endpoint: Endpoint, command: str, pipeline: int, 
         raise RuntimeError(f"redis-benchmark: {output[-SHOWN_OUTPUT_CHARS_MAX:]}")
 
 
-async def _measure_durable_round(cluster: BenchCluster, redis: RedisServers, seconds: float) -> Figures:
-    """Return both systems' durable SETs per second. The figures for redis-py, if it is installed, have no guard."""
+async def _measure_durable_round(cluster: BenchCluster, redis: RedisServers, number: int, seconds: float) -> Figures:
+    """Log and return both systems' durable SETs per second. Those of redis-py, if it is installed, have no guard."""
     nodes = list(_endpoints_by_node(cluster).values())
     primary = [Endpoint(redis.primary_port)]
     redis_usage = ProcessUsage(redis.pids)
-    rates = {
+    phases = {
         "tenfold": await _measure_raw_sets(nodes, cluster.usage(), seconds, wait=False),
         "redis": await _measure_raw_sets(primary, redis_usage, seconds, wait=True),
     }
     if find_spec("redis") is not None:
-        rates["tenfold_redis_py"] = await _measure_redis_py_sets(nodes, cluster.usage(), seconds, wait=False)
-        rates["redis_redis_py"] = await _measure_redis_py_sets(primary, redis_usage, seconds, wait=True)
-    return rates
+        phases["tenfold_redis_py"] = await _measure_redis_py_sets(nodes, cluster.usage(), seconds, wait=False)
+        phases["redis_redis_py"] = await _measure_redis_py_sets(primary, redis_usage, seconds, wait=True)
+    rates = {system: phase.per_second for system, phase in phases.items()}
+    log_figures(f"round {number}, durable SET/s", rates)
+    return rates | _list_cpu_figures(phases)
 
 
 def _setup_commands(endpoint: Endpoint) -> list[RedisCommand]:
@@ -195,8 +199,8 @@ def _setup_commands(endpoint: Endpoint) -> list[RedisCommand]:
     return [(b"AUTH", USER.encode(), endpoint.secret.encode()), (b"SELECT", MAIN_DATABASE)]
 
 
-async def _measure_raw_sets(endpoints: Sequence[Endpoint], usage: ProcessUsage, seconds: float, *, wait: bool) -> float:
-    """Return the SETs per second of pipelines that were encoded in advance, with random keys.
+async def _measure_raw_sets(endpoints: Sequence[Endpoint], usage: ProcessUsage, seconds: float, *, wait: bool) -> Phase:
+    """Measure pipelines of SETs that were encoded in advance, with random keys.
 
     With `wait`, each pipeline ends with a WAIT for one replica. Redis needs that for a durable write; Tenfold does not.
     """
@@ -219,12 +223,12 @@ async def _measure_raw_sets(endpoints: Sequence[Endpoint], usage: ProcessUsage, 
             await connections.exchange(rng.choice(pipelines), expected)
             return SETS_PER_PIPELINE
 
-        return (await measure_window(send_pipeline, WRITERS, usage, seconds)).per_second
+        return await measure_window(send_pipeline, WRITERS, usage, seconds)
 
 
 async def _measure_redis_py_sets(
     endpoints: Sequence[Endpoint], usage: ProcessUsage, seconds: float, *, wait: bool
-) -> float:
+) -> Phase:
     """Measure like `_measure_raw_sets`, but let redis-py encode every command."""
     from redis.asyncio import Redis  # An optional dependency.
 
@@ -248,7 +252,7 @@ async def _measure_redis_py_sets(
         return SETS_PER_PIPELINE
 
     try:
-        return (await measure_window(send_pipeline, WRITERS, usage, seconds)).per_second
+        return await measure_window(send_pipeline, WRITERS, usage, seconds)
     finally:
         for client in clients:
             await client.aclose()

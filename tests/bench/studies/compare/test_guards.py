@@ -12,7 +12,7 @@ from tenfold import compose
 from tenfold.bench.harness.load import through_idle_client
 from tenfold.bench.harness.peers import etcd
 from tenfold.bench.harness.targets import Target
-from tenfold.bench.studies.compare import bounds
+from tenfold.bench.studies.compare import bounds, services
 from tenfold.bench.studies.compare import command as compare
 from tenfold.bench.studies.compare.comparisons import resources
 from tenfold.bench.studies.compare.guards import Guard, Verdict, higher_is_better, lower_is_better
@@ -166,7 +166,8 @@ def test_the_rows_of_one_batching_client_come_with_that_of_separate_clients(run,
     _, entries = run(None, only="etcd")
     assert entries[-1]["name"] == "single puts, 64 separate clients, against etcd"
     manual = tree.read("docs/reference/benchmarks.md")
-    assert not [entry["label"] for entry in entries if f"| {entry['label']} |" not in manual]
+    further = [entry["label"] for entry in entries if entry["name"] not in {row.name for row in services.ROWS}]
+    assert not [label for label in further if f"| {label} |" not in manual]
 
 
 async def test_a_separate_client_has_one_request_at_a_time_even_if_it_is_slow():

@@ -6,6 +6,7 @@ import shutil
 import pytest
 
 from tenfold import compose
+from tenfold.bench.harness.load import Phase
 from tenfold.bench.harness.peers import kafka, rabbitmq, zookeeper
 from tenfold.bench.internal import manual
 from tenfold.bench.studies.compare import command as compare
@@ -17,11 +18,17 @@ from tenfold.client.cli.output import run_app
 from tests.tidy import tree
 
 LATENCY, RATE = services.ROWS[:2]
+RESULT = services.COLUMNS.index("Tenfold is")
 
 
-def entry_of(row, values, warning=""):
+def cpu_of(system, client=0.2, servers=1.0, host=0.6):
+    return Phase(seconds=2, client_cpu_s=2 * client, nodes_cpu_s=2 * servers, host_share=host).cpu_figures(system)
+
+
+def entry_of(row, values, warning="", peer_cpu=()):
     compare_sides = higher_is_better if row.unit == "/s" else lower_is_better
-    rounds = [{"tenfold": value, "peer": 1000} for value in values]
+    cpu = cpu_of("tenfold") | cpu_of(row.peer_key, *peer_cpu)
+    rounds = [{"tenfold": value, "peer": 1000, **cpu} for value in values]
     comparison = compare_sides(row.name, "tenfold", "peer", rounds, label=f"Row: {row.name}").with_warning(warning)
     return Guard(comparison, bound=1).to_documents()[0]
 
@@ -37,19 +44,35 @@ def entry_of(row, values, warning=""):
     ],
 )
 def test_a_speed_below_one_is_always_a_loss_and_only_agreeing_rounds_decide(row, values, cells):
-    assert services.tabulate_services([entry_of(row, values)]).rows == [[row.service, row.peer, row.load, *cells]]
+    (shown,) = services.tabulate_services([entry_of(row, values)]).rows
+    assert shown[: RESULT + 1] == [row.service, row.peer, row.load, *cells]
+
+
+@pytest.mark.parametrize(
+    ("peer_cpu", "limit"),
+    [
+        ((0.9, 0.3, 0.6), "client (0.90 + 0.30, 60%)"),
+        ((0.9, 1.1, 1.02), "client (0.90 + 1.10, 100%)"),
+        ((0.6, 1.3, 0.97), "partly the client (0.60 + 1.30, 97%)"),
+        ((0.3, 1.6, 0.97), "host (0.30 + 1.60, 97%)"),
+        ((0.1, 1.0, 0.55), "servers (0.10 + 1.00, 55%)"),
+    ],
+)
+def test_each_side_has_its_own_limit_with_the_cpu_use_that_shows_it(peer_cpu, limit):
+    (cells,) = services.tabulate_services([entry_of(RATE, [2000] * 3, peer_cpu=peer_cpu)]).rows
+    assert cells[RESULT + 1 :] == ["servers (0.20 + 1.00, 60%)", limit]
 
 
 def test_rounds_that_overlap_show_no_difference_even_if_every_pair_agrees():
-    rounds = [{"tenfold": 1.1 * rate, "peer": rate} for rate in (100, 150, 200)]
+    rounds = [{"tenfold": 1.1 * rate, "peer": rate} | cpu_of("tenfold") | cpu_of("etcd") for rate in (100, 150, 200)]
     entries = Guard(higher_is_better(RATE.name, "tenfold", "peer", rounds, label="Row"), bound=1).to_documents()
     (cells,) = services.tabulate_services(entries).rows
-    assert cells[-2:] == ["1.10 (1.10 to 1.10)", "not clearly different"]
+    assert cells[RESULT - 1 : RESULT + 1] == ["1.10 (1.10 to 1.10)", "not clearly different"]
 
 
 def test_a_win_over_a_cold_peer_says_so():
     (cells,) = services.tabulate_services([entry_of(RATE, [2000] * 3, "it was not warm")]).rows
-    assert cells[-1] == "faster (it was not warm)"
+    assert cells[RESULT] == "faster (it was not warm)"
 
 
 @pytest.mark.long
@@ -64,7 +87,9 @@ def test_without_any_peer_each_of_the_six_is_named_with_how_to_install_it(tmp_pa
     arguments = ["bench", "compare", "--only", "services", "--out", str(tmp_path)]
     assert run_app(compose(arguments), arguments) == 0
     table = json.loads((tmp_path / "compare.json").read_text())["services"]
-    assert [cells[-1] for cells in table["rows"]] == ["not measured"] * len(services.ROWS) and not table["is_complete"]
+    assert [cells[RESULT] for cells in table["rows"]] == ["not measured"] * len(services.ROWS) and not table[
+        "is_complete"
+    ]
     assert {cells[0] for cells in table["rows"]} == {"keys", "locks", "queues", "streams", "blobs", "cache"}
     text = capsys.readouterr().out
     advice = " ".join(line for line in text.splitlines() if line.startswith("Not measured"))
@@ -88,6 +113,7 @@ def test_the_manual_opens_with_the_table_of_one_whole_run(rows, is_copied):
     page = manual.update_page(tree.read("docs/reference/benchmarks.md"), report)
     opening = page.partition("## Your own load")[0]
     assert ("| keys | etcd | puts by 64 separate clients | 123/s | 1,000/s | 0.12 " in opening) == is_copied
+    assert "| Row: " not in page, "the table of all comparisons repeats none of these figures"
 
 
 def test_every_row_has_a_guard_and_the_manual_states_how_each_peer_syncs():
