@@ -14,7 +14,7 @@ from tenfold.bench.harness.peers import etcd
 from tenfold.bench.harness.targets import Target
 from tenfold.bench.studies.compare import bounds, services
 from tenfold.bench.studies.compare import command as compare
-from tenfold.bench.studies.compare.comparisons import resources
+from tenfold.bench.studies.compare.comparisons import minio, resources
 from tenfold.bench.studies.compare.guards import Guard, Verdict, higher_is_better, lower_is_better
 from tenfold.client.cli.output import run_app
 from tests.tidy import tree
@@ -159,6 +159,13 @@ def test_every_bound_follows_from_its_reference():
         if "interval" in line:
             at_least = line["bound"] < line["median"]
             assert line["bound"] == bounds.compute_bound(line["interval"], at_least=at_least), name
+
+
+@pytest.mark.parametrize(("ratios", "verdict"), [([0.45, 0.5], Verdict.OK), ([0.25, 0.29], Verdict.REGRESSION)])
+def test_the_guard_of_large_gets_accepts_what_a_fast_client_measures(ratios, verdict):
+    name = minio.LARGE_GETS.name
+    comparison = higher_is_better(name, "tenfold", "baseline", rounds_of(3 * ratios), label=name)
+    assert Guard(comparison, bounds.read_bounds()[name]).verdict == verdict
 
 
 def test_the_rows_of_one_batching_client_come_with_that_of_separate_clients(run, monkeypatch):
