@@ -74,6 +74,8 @@ class ScanState(TypedDict, total=False):
     """The search of a scroll."""
     ranked: int
     """For a scroll with a ranking, the offset of the next page in its stored ranking."""
+    max_score: float | None
+    """For a scroll with a ranking, the highest score of all its hits. Releases up to 0.11.0 did not record it."""
     first: ScanState
     """Only in the first ID of a scroll: the scroll's position when that ID was issued."""
 

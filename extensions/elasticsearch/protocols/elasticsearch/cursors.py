@@ -9,6 +9,7 @@ ScanState (see coordinator.py), called `scan` here, with these members:
 - `key`: the cursor's key in the key-value store. It ends with a hash of `names`, on which the rights are checked.
 - `body`: the search of a scroll.
 - `after` or `ranked`: the *position*, which is the last hit so far, or the offset of the next page in a ranking.
+- `max_score`: only with a ranking, the highest score of all its hits.
 - `first`: only in a scroll's first id, the position at which that id was issued.
 
 A key in the key-value store says that the cursor is still open. For a scroll it also holds the latest position, because
@@ -199,7 +200,7 @@ class CursorHandlers:
         if total > WINDOW or count_response["_shards"]["failed"]:
             return scan
         if sort is not None:
-            search["sort"] = sort
+            search |= {"sort": sort, "track_scores": body.get("track_scores", False)}
         ranked_response, _ = await self._coordinator.scan(
             indexes, search | {"size": WINDOW}, SearchOptions(ids_only=True, deadline=deadline), started_scan
         )
@@ -210,7 +211,7 @@ class CursorHandlers:
         if ranked_response["_shards"]["failed"] or len(msgspec.json.encode(ranking)) > RANKING_BYTES_MAX:
             return scan
         await self._save(f"{scan['key']}/ranking", ranking, KEEP_ALIVE_S_MAX)
-        return started_scan | {"ranked": 0}
+        return started_scan | ScanState(ranked=0, max_score=ranked_response["hits"]["max_score"])
 
     async def _next_page(self, indexes: list[Index], scan: ScanState, options: SearchOptions) -> Page:
         """Return the next page of a scroll, and the state after it.
@@ -255,7 +256,7 @@ class CursorHandlers:
             if len(hits) == size or start >= len(ranking) or response["_shards"]["failed"] or response["timed_out"]:
                 break
         is_by_score = ranking and not isinstance(ranking[0].rank, list)
-        max_score = ranking[0].rank if is_by_score else response["hits"].get("max_score")
+        max_score = ranking[0].rank if is_by_score else scan.get("max_score")
         response["hits"] = {"total": {"value": len(ranking), "relation": "eq"}, "max_score": max_score, "hits": hits}
         return Page(response, scan | {"ranked": start})
 

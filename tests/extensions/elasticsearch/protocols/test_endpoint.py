@@ -114,6 +114,15 @@ async def test_a_sorted_scroll_keeps_its_order_and_full_pages_while_its_reader_c
     assert pages == [expected[start : start + 6] for start in range(0, 39, 6)]
 
 
+async def test_each_page_of_a_sorted_scroll_has_the_highest_score_of_all_hits(world):
+    query = {"bool": {"should": [{"match_all": {}}, {"range": {"n": {"gte": 39, "boost": 9}}}]}}
+    body = {"size": 6, "sort": "n", "query": query, "track_scores": True}
+    highest = (await search(world, "lines", query=query))["hits"]["max_score"]
+    _, first = await world("POST", "/lines/_search", body, scroll="1m")
+    _, second = await world("POST", "/_search/scroll", {"scroll_id": first["_scroll_id"], "scroll": "1m"})
+    assert first["hits"]["max_score"] == second["hits"]["max_score"] == highest > second["hits"]["hits"][0]["_score"]
+
+
 async def test_paging_a_point_in_time_loses_no_hit_with_equal_sort_values(world):
     pit = {"id": (await world("POST", "/lines/_pit", keep_alive="1m"))[1]["id"], "keep_alive": "1m"}
     await world("PUT", "/lines/_doc/100", {"word": "w0"}, refresh="true")
