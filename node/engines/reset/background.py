@@ -134,7 +134,7 @@ class ResetService:
         The reply says whether the reset has `finished`, and its `obstacle` says what the reset is waiting for. If
         `request.reset` is 0, the next reset is only prepared, and the reply has its number. That is 0 too while a
         shard is unavailable, because the reset would stall with a part of the data deleted. It is also 0 if the
-        preparation has been cancelled, and the caller then starts again.
+        preparation is unfinished or has been cancelled, and the caller then asks again.
 
         Raises NOT_LEADER, or UNKNOWN_CAPABILITY while a node may run a release that cannot apply a reset.
         """

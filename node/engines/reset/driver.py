@@ -40,8 +40,6 @@ from tenfold.proto.gen.reset_pb2 import (
 from tenfold.proto.gen.txn_pb2 import InFlight
 
 CALL_TIMEOUT_S = 60.0
-MARK_TIMEOUT_S = 2.0
-"""How long the shards may take to store a barrier. The caller of a reset waits only a little longer for a reply."""
 ANNOUNCE_TIMEOUT_S = 0.5
 RETRY_PAUSE_S = 0.05
 LIVENESS_POLL_S = 0.1
@@ -103,7 +101,7 @@ class ResetDriver:
                 unavailable.append(str(shard.id))
         return f"these shards have no reachable majority: {', '.join(unavailable)}" if unavailable else ""
 
-    async def mark_shards(self, shard_map: ShardMap) -> str:
+    async def mark_shards(self, shard_map: ShardMap, timeout_s: float) -> str:
         """Raise the map's barrier on every responsive node, and store it in every shard. Return "" or the obstacle.
 
         Raises ConditionFailed if a node has orphaned data (see orphans.py).
@@ -111,7 +109,7 @@ class ResetDriver:
         request = UpdateBarrierRequest(map=shard_map, marks_shards=True)
         remaining = set(range(1, self._host.node.shards.data_shards + 1))
         with suppress(TimeoutError):
-            async with asyncio.timeout(MARK_TIMEOUT_S):
+            async with asyncio.timeout(timeout_s):
                 while True:
                     async with aclosing(self._call_all_nodes(request)) as replies:
                         async for reply in replies:

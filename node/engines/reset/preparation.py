@@ -22,7 +22,13 @@ from tenfold.node.replication.state_machine.wipe import FEATURE_RESET_BARRIER
 from tenfold.proto.gen.meta_pb2 import MetaCommand
 
 BEGIN_WITHIN_S = 2.0
-"""How long a prepared reset waits for the request that begins it."""
+"""How long a barrier waits for its caller's next request."""
+PREPARE_WAIT_S = 1.0
+"""How long one request waits for the marks. Its caller takes a leader that is much slower for paused."""
+MARK_TIMEOUT_S = 2.0
+MARK_TIMEOUT_S_MAX = 16.0
+"""How long the shards may take to store a barrier before they are asked again. It doubles with each attempt."""
+UNFINISHED = "the shards are still preparing for the reset"
 
 log = structlog.get_logger("reset")
 
@@ -36,6 +42,8 @@ class Preparation:
         self._now = asyncio.get_running_loop().time
         self._marked = 0  # the newest barrier that this process has stored in every shard
         self._cancelled = 0  # the newest barrier whose cancellation it has proposed
+        self._marking: asyncio.Task[TenfoldError | None] | None = None  # until a request has taken its result
+        self._obstacle = UNFINISHED
         self._preparing_count = 0
         self._cancel_at = 0.0
 
@@ -52,23 +60,58 @@ class Preparation:
         return self._marked > ended or not self.is_supported
 
     async def prepare(self) -> str:
-        """Make every shard refuse writes. Return "", or else the obstacle. Raises TenfoldError."""
-        meta = self._node.meta
+        """Make every shard refuse writes. Return "", or else the obstacle. Raises TenfoldError.
+
+        Slow disks or links need longer than a request may take. The work then continues, and the caller asks again.
+        """
         if not self.is_supported:
             await self.confirm_leadership()
             return ""
         self._preparing_count += 1
         try:
+            obstacle = await self._wait_for_marking()
+            self._cancel_at = self._now() + BEGIN_WITHIN_S
+            return obstacle
+        finally:
+            self._preparing_count -= 1
+
+    async def _wait_for_marking(self) -> str:
+        """Start the marking unless an earlier request has. Return "" if it has succeeded, or else the obstacle."""
+        earlier = self._marking
+        marking = self._marking = earlier or asyncio.create_task(self._mark(), name="prepare a reset")
+        if not marking.done():
+            await asyncio.wait([marking], timeout=PREPARE_WAIT_S)
+            if earlier or not marking.done() or marking.cancelled():  # A confirmation needs a whole request's time.
+                return self._obstacle
+        if self._marking is marking:
+            self._marking = None
+        if error := marking.result():
+            raise error
+        if earlier:  # Its commit does not prove that this node still leads.
+            await self.confirm_leadership()
+        return ""
+
+    async def _mark(self) -> TenfoldError | None:
+        """Raise a barrier, and store it in every shard. An error is returned, because no request may collect it."""
+        meta = self._node.meta
+        self._obstacle = UNFINISHED
+        try:
             await meta.propose(MetaCommand(raise_barrier=True))
             shard_map = meta.leader_map()
             is_pending = shard_map.resets_begun > shard_map.resets_finished  # Then the shards refuse writes already.
-            if not is_pending and (obstacle := await self._driver.mark_shards(shard_map)):
-                return obstacle
-            self._marked = max(self._marked, shard_map.barriers_raised)
-            self._cancel_at = self._now() + BEGIN_WITHIN_S
-            return ""
-        finally:
-            self._preparing_count -= 1
+            timeout_s = MARK_TIMEOUT_S
+            while not is_pending and (obstacle := await self._driver.mark_shards(shard_map, timeout_s)):
+                self._obstacle = obstacle
+                timeout_s = min(2 * timeout_s, MARK_TIMEOUT_S_MAX)
+        except TenfoldError as error:
+            return error
+        self._marked = max(self._marked, shard_map.barriers_raised)
+        return None
+
+    def _stop_marking(self) -> None:
+        if self._marking is not None:
+            self._marking.cancel()
+            self._marking = None
 
     async def confirm_leadership(self) -> None:
         """Commit a command that changes nothing. A deposed leader's map could lack a reset. Raises TenfoldError."""
@@ -76,6 +119,7 @@ class Preparation:
 
     async def cancel(self) -> None:
         """End the barriers that no reset has taken over. Raises TenfoldError."""
+        self._stop_marking()
         shard_map = self._node.meta.leader_map()
         if shard_map.barriers_raised > shard_map.barriers_ended:
             self._cancelled = shard_map.barriers_raised
@@ -86,11 +130,14 @@ class Preparation:
     async def run(self) -> None:
         """Cancel the barriers of failed preparations, of callers that have gone and of earlier leaders, forever."""
         meta = self._node.meta
-        while True:
-            if not meta.term or meta.map is None or meta.map.barriers_raised <= meta.map.barriers_ended:
-                await meta.changed()
-                continue
-            if not self._preparing_count and self._now() >= self._cancel_at:
-                with suppress(TenfoldError):  # The leadership has probably ended.
-                    await self.cancel()
-            await asyncio.sleep(RETRY_PAUSE_S)
+        try:
+            while True:
+                if not meta.term or meta.map is None or meta.map.barriers_raised <= meta.map.barriers_ended:
+                    await meta.changed()
+                    continue
+                if not self._preparing_count and self._now() >= self._cancel_at:
+                    with suppress(TenfoldError):  # The leadership has probably ended.
+                        await self.cancel()
+                await asyncio.sleep(RETRY_PAUSE_S)
+        finally:
+            self._stop_marking()

@@ -1,11 +1,13 @@
 """Whenever the caller of a reset or its nodes are killed, the reset deletes no write that is sent afterwards."""
 
 import asyncio
+from dataclasses import replace
 from itertools import count
 
 import pytest
 
 from tenfold.cluster.errors import Code
+from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.local.admin import AdminClient
 from tenfold.cluster.local.node_client import NodeClient
 from tenfold.cluster.local.reset import RESET_OVERDUE_S, find_reset_obstacle, reset_cluster
@@ -14,6 +16,7 @@ from tenfold.cluster.types import META_SHARD
 from tenfold.node.engines.reset.preparation import BEGIN_WITHIN_S
 from tenfold.node.engines.reset.snapshots import Snapshots
 from tenfold.node.placement.cluster_map import ClusterMap
+from tenfold.node.storage.memory import MemoryFile
 from tenfold.proto.gen.reset_pb2 import ResetRequest
 from tests.client.cache.cache_world import BOUND, DURABLE, IN_MEMORY
 from tests.client.contract.world import ContractWorld
@@ -25,6 +28,7 @@ SHARDS = 3
 KEYS = [next(b"%d" % i for i in count() if shard_of(b"%d" % i, SHARDS) == shard) for shard in range(1, SHARDS + 1)]
 """One key of each shard."""
 MOMENTS = 16
+SLOW_SYNC_S = 0.7
 
 
 class KillWorld(ResetWorld):
@@ -61,6 +65,24 @@ class KillWorld(ResetWorld):
     async def refusals(self):
         replies = [await self.put(key, b"x", node=await self.wait_for_leader(shard_of(key, SHARDS))) for key in KEYS]
         return [reply.code == Code.OVERLOADED for reply in replies]
+
+
+class PatientWorld(KillWorld):
+    """It has a long election timeout, so that its leaders outlast slow syncs."""
+
+    def __init__(self):
+        super().__init__()
+        self.limits = replace(DEFAULT, tick_ms=3 * DEFAULT.tick_ms)
+
+
+def slow_down_syncs(monkeypatch):
+    sync = MemoryFile.sync
+
+    async def delayed_sync(file):
+        await asyncio.sleep(SLOW_SYNC_S)
+        await sync(file)
+
+    monkeypatch.setattr(MemoryFile, "sync", delayed_sync)
 
 
 async def time_of_a_reset(replicas):
@@ -127,6 +149,27 @@ async def test_a_reset_that_its_caller_never_confirms_is_cancelled():
         assert not any(await world.refusals())
         late_reply = await world.admin.call("Run", ResetRequest(reset=reply.reset), service="Reset")
         assert not late_reply.reset and not world.map().resets_begun and await world.read_all() == {b"old"}
+
+
+async def test_a_reset_finishes_although_its_preparation_outlasts_a_request(monkeypatch):
+    async with PatientWorld() as world:
+        await world.prepare()
+        slow_down_syncs(monkeypatch)
+        await world.start_command()
+        monkeypatch.undo()
+        assert await world.read_all() == {b""}
+
+
+async def test_an_unfinished_preparation_is_cancelled_once_its_caller_has_gone(monkeypatch):
+    async with PatientWorld() as world:
+        await world.prepare()
+        slow_down_syncs(monkeypatch)
+        reply = await world.admin.call("Run", ResetRequest(), service="Reset")
+        assert not reply.reset and "still preparing" in reply.obstacle
+        await world.until(lambda: world.map().barriers_raised, "the barrier is raised")
+        monkeypatch.undo()
+        await world.advance_time(BEGIN_WITHIN_S + 1)
+        assert await world.read_all() == {b"old"} and not any(await world.refusals())
 
 
 @pytest.mark.parametrize("snapshot", ["", "unknown"])
