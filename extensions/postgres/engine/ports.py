@@ -111,6 +111,8 @@ class RelayPort(Protocol):
 
     on_disconnect: Callable[[], None]
     """Called when a connection of the standby has ended."""
+    wait_until_ready: Callable[[str], Awaitable[bool]]
+    """Called with the target before connecting to it. The attempt ends unless it returns True."""
     may_connect: Callable[[str], Awaitable[bool]]
     """Called with the target after connecting to it. Nothing is forwarded unless it returns True."""
 

@@ -57,24 +57,32 @@ class Relay:
 
     Invariant: once `set_target` has changed the target, no WAL and no acknowledgement passes to or from the old one.
 
-    The owner must set `may_connect` before the first target. `network` applies injected faults to the connections.
+    The owner must set `wait_until_ready` and `may_connect` before the first target. `network` applies injected faults
+    to the connections.
     """
 
     def __init__(self, network: Network | None = None) -> None:
         self._network = network or faultless_network()
         self.on_disconnect: Callable[[], None] = lambda: None
         """Called when a connection of the standby has ended."""
+        self.wait_until_ready: Callable[[str], Awaitable[bool]]
+        """Called with the target before connecting to it. The attempt ends unless it returns True."""
         self.may_connect: Callable[[str], Awaitable[bool]]
-        """Called with the target after connecting to it. Nothing is forwarded unless it returns True."""
+        """Called with the target after connecting to it. Nothing is forwarded unless it returns True.
+
+        It must not query the target. A server that is shutting down waits for the silent connection, and meanwhile
+        leaves new ones unanswered.
+        """
         self._target: str | None = None
         self._has_target = asyncio.Event()
         self._connections: set[ForwardingConnection] = set()
+        """Those that belong to the target, including the standby's connections that are not yet paired."""
 
     @property
     def connection(self) -> StandbyConnection | None:
         """A connection of the standby that is being forwarded, if there is one."""
         for connection in self._connections:
-            if isinstance(connection, StandbyConnection) and not connection.transport.is_closing():
+            if isinstance(connection, StandbyConnection) and connection.peer and not connection.transport.is_closing():
                 return connection
         return None
 
@@ -103,6 +111,10 @@ class Relay:
         """Wait for a target and pair `standby` with a new connection to it. Abort `standby` if that fails."""
         while (target := self._target) is None:
             await self._has_target.wait()
+        self._connections = {other for other in self._connections if not other.transport.is_closing()} | {standby}
+        if not await _passes(self.wait_until_ready, target):
+            standby.transport.abort()
+            return
         # With `follows_disk`, a slow or full disk delays messages too.
         route = self._network.route(peer_of(target), follows_disk=True)
         primary = ForwardingConnection()
@@ -113,13 +125,10 @@ class Relay:
             standby.transport.abort()
             return
         try:
-            is_allowed = await self.may_connect(target)
-        except asyncio.CancelledError:  # The standby has disconnected.
+            is_allowed = await _passes(self.may_connect, target)
+        except asyncio.CancelledError:  # The standby has disconnected, or the target has changed.
             primary.transport.abort()
             raise
-        except Exception:
-            log.exception("could not check the primary", target=target)
-            is_allowed = False
         # These checks follow the last await, since the target may change or a connection end during any of them.
         has_disconnected = standby.transport.is_closing() or primary.transport.is_closing()
         if not is_allowed or target != self._target or has_disconnected:
@@ -128,8 +137,16 @@ class Relay:
             return
         # A primary on another host has no marks beside `target`. The far end of the tunnel keeps them.
         standby.pair(primary, AcknowledgementRecorder([MARKS, Path(target).with_name(MARKS.name)]))
-        still_open = {connection for connection in self._connections if not connection.transport.is_closing()}
-        self._connections = still_open | {standby, primary}
+        self._connections.add(primary)
+
+
+async def _passes(check: Callable[[str], Awaitable[bool]], target: str) -> bool:
+    """Return the result of a check of `target`, or False if the check itself fails."""
+    try:
+        return await check(target)
+    except Exception:
+        log.exception("could not check the primary", target=target)
+        return False
 
 
 class StandbyConnection(ForwardingConnection):

@@ -42,6 +42,7 @@ class Standby:
         self._failing_for_s = 0.0
         """How long the server has tried in vain to stream from a primary that it could reach."""
         self._checked_at = float("-inf")
+        self._relay.wait_until_ready = self._wait_until_ready
         self._relay.may_connect = self._may_connect
 
     def check_streaming(self, state: State) -> bool:
@@ -118,16 +119,23 @@ class Standby:
         self._followed_lease = state.lease_value
         self._restart_recopy_timer()
 
+    async def _wait_until_ready(self, primary_path: str) -> bool:
+        """Wait until the primary has dropped this node's previous connection, and return False if it does not answer.
+
+        Both connections would count towards the quorum.
+        """
+        with contextlib.suppress(ServerError):
+            while await self._server.probe_wal_sender(primary_path):
+                await asyncio.sleep(timing.RETRY_S)
+            return True
+        return False
+
     async def _may_connect(self, primary_path: str) -> bool:
         """Return whether the relay may use a connection that it has just opened to `primary_path`.
 
         The primary must still hold the lease: while this node was paused, that server's WAL may have been replaced.
-        This also waits until the primary has dropped this node's previous connection, since both would count
-        towards the quorum.
         """
-        with contextlib.suppress(TenfoldError, ServerError):
-            while await self._server.probe_wal_sender(primary_path):
-                await asyncio.sleep(timing.RETRY_S)
+        with contextlib.suppress(TenfoldError):
             return await read_lease_version(self._client, self._followed_lease) > 0  # 0: the lease has ended
         return False
 

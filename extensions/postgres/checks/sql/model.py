@@ -116,6 +116,8 @@ class ModelServer:
 
     on_disconnect: Callable[[], None]
     """Set by the election. It is called when this standby has lost its connection to the primary."""
+    wait_until_ready: Callable[[str], Awaitable[bool]]
+    """Set by the election, but never called: `probe_wal_sender` finds no previous connection to wait for."""
     may_connect: Callable[[str], Awaitable[bool]]
     """Set by the election. It returns whether this standby may stream from the given socket path."""
 

@@ -118,6 +118,7 @@ async def test_the_relay_forwards_nothing_until_the_connection_is_allowed(tmp_pa
         writer.write(b"log")
         writer.close()
 
+    relay.wait_until_ready = AsyncMock(return_value=True)
     relay.may_connect = may_connect
     relay.set_target(primary)
     async with asyncio.timeout(10), await asyncio.start_unix_server(serve, primary), await relay.listen(relay_path):
@@ -144,6 +145,7 @@ async def test_the_relay_closes_the_primary_connection_of_a_standby_that_left_wh
         writer.close()
         closed.set()
 
+    relay.wait_until_ready = AsyncMock(return_value=True)
     relay.may_connect = may_connect
     async with asyncio.timeout(10), await asyncio.start_unix_server(serve, primary), await relay.listen(relay_path):
         _, standby = await asyncio.open_unix_connection(relay_path)

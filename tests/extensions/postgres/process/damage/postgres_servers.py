@@ -41,6 +41,7 @@ async def create_primary():
 @contextlib.asynccontextmanager
 async def open_relay(server):
     relay = Relay()
+    relay.wait_until_ready = AsyncMock(return_value=True)
     relay.may_connect = AsyncMock(return_value=True)
     with contextlib.closing(await relay.listen(server.relay_path)):
         try:
