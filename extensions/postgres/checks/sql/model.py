@@ -55,7 +55,7 @@ LAG_PROBABILITY = 0.03
 """The probability that a standby is late in writing what it has received."""
 LAG_S_MAX = 3.0
 LOG_DAMAGE_PROBABILITY = 0.7
-"""The probability that the log is cut short when a node starts on a damaged disk."""
+"""The probability that the log is cut short when a node first starts on a damaged disk."""
 NO_TARGET = ""
 """A socket path on which no server listens."""
 
@@ -108,6 +108,8 @@ class Storage:
     """By simulated disk. A node that gets a new disk therefore starts with an empty log."""
     sync_marks: dict[object, int] = field(default_factory=dict)
     """By simulated disk."""
+    applied_damage: dict[object, int] = field(default_factory=dict)
+    """By simulated disk: the `Host.damaged_incarnation` that has had its chance to cut the log."""
     acknowledged: list[Record] = field(default_factory=list)
 
 
@@ -161,8 +163,15 @@ class ModelServer:
         self._effective_quorum = IMPOSSIBLE_QUORUM
         self._reports: dict[str, StandbyReport] = {}
 
-        is_damaged = host.damaged_incarnation is not None
-        if is_damaged and len(self.log) > 1 and self._random.random() < LOG_DAMAGE_PROBABILITY:
+        self._apply_damage()
+
+    def _apply_damage(self) -> None:
+        """Perhaps cut the log short, once for each fault. A copy that the server takes afterwards is intact."""
+        damage = self._host.damaged_incarnation
+        if damage is None or self._storage.applied_damage.get(self._disk) == damage:
+            return
+        self._storage.applied_damage[self._disk] = damage
+        if len(self.log) > 1 and self._random.random() < LOG_DAMAGE_PROBABILITY:
             del self.log[self._random.randrange(1, len(self.log)) :]
 
     def spawn(self, coroutine: Coroutine[object, None, Result]) -> asyncio.Task[Result]:

@@ -4,6 +4,7 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
+from tenfold.extensions.postgres.checks.sql import model
 from tenfold.extensions.postgres.checks.sql.model import ModelServer, Record, Storage
 from tenfold.extensions.postgres.engine.election import Position
 from tenfold.extensions.postgres.engine.errors import ServerError
@@ -25,9 +26,10 @@ class Servers:
         self.n1.log[:] = self.n2.log[:] = LOG
         self.n2.set_target(self.n1.socket_path)
 
-    def create(self, name):
+    def create(self, name, damaged_incarnation=None):
         """Return the server of a node's next process."""
-        host = MagicMock(damaged_incarnation=None, storage=MagicMock(disk=name, wait_for_sync=AsyncMock()))
+        storage = MagicMock(disk=name, wait_for_sync=AsyncMock())
+        host = MagicMock(damaged_incarnation=damaged_incarnation, storage=storage)
         host.name = name
         server = ModelServer(self.cluster, host, self.storage)
         server.spawn = lambda coroutine: coroutine.close()
@@ -84,3 +86,12 @@ async def test_a_primary_that_replaces_an_acknowledged_transfer_is_a_violation()
     servers.n1._reload_settings()
     await servers.n1.commit_term_record(2, "secret")
     assert servers.violations == ["two logs are acknowledged: n1 has another one"]
+
+
+def test_each_fault_cuts_the_log_once_and_spares_a_later_copy(monkeypatch):
+    monkeypatch.setattr(model, "LOG_DAMAGE_PROBABILITY", 1)
+    servers = Servers()
+    assert servers.create("n2", damaged_incarnation=1).log != LOG
+    servers.n2.log[:] = LOG
+    assert servers.create("n2", damaged_incarnation=1).log == LOG
+    assert servers.create("n2", damaged_incarnation=3).log != LOG
