@@ -19,6 +19,7 @@ from tenfold.node.engines.cache.reply import (
     wait_for_reply,
 )
 from tenfold.node.engines.cache.resp import decode
+from tenfold.node.engines.cache.sharding.gap_marks import GapMarks
 from tenfold.node.engines.cache.sharding.link import SERVICE, PeerLink, connect_directly
 from tenfold.node.engines.cache.sharding.missed_messages import MissedMessages
 from tenfold.node.engines.features import FEATURE_LINK_RECIPIENT
@@ -40,7 +41,9 @@ class Links:
         self.connect = host.node.ports.connect
         self.by_node: dict[str, PeerLink] = {}
         self.internal_commands: dict[bytes, InternalCommand] = {}
-        self.missed_messages = MissedMessages(env.monotonic)
+        self.missed_messages = MissedMessages(
+            env.monotonic, GapMarks(host.node.ports.disk), env.peers.liveness.running_s
+        )
         self.on_refused: Callable[[], object] = lambda: None
         """Called when another node has not executed an internal command, perhaps because it no longer leads."""
 
