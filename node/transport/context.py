@@ -5,11 +5,13 @@ Both hide gRPC, so that the simulator can pass its own implementations.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from typing import Any, NoReturn, Protocol
 
 import grpc.aio
 
+from tenfold.cluster.eager import start_task
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.security.identity import Identity
 from tenfold.cluster.wire.frames import FrameStream
@@ -33,20 +35,40 @@ class ServerStream(Protocol):
 
 
 class GrpcServerStream:
-    """A `ServerStream` on a grpc.aio servicer context."""
+    """A `ServerStream` on a grpc.aio servicer context.
 
-    __slots__ = ("_context", "write")
+    The first write also sends the headers, but grpc.aio notes that only when the write returns. A status that is sent
+    earlier repeats them, so gRPC drops it, and the caller waits until its deadline. The first write therefore runs in
+    a task that is never cancelled, and the call ends only after it.
+    """
+
+    __slots__ = ("_context", "_first_write")
 
     def __init__(self, context: Any) -> None:
         self._context = context
-        self.write = context.write
+        self._first_write: asyncio.Task[None] | None = None
 
     async def read(self) -> Any | None:
         message = await self._context.read()
         return None if message is grpc.aio.EOF else message
 
+    async def write(self, message: Any) -> None:
+        if self._first_write is not None:
+            await self._context.write(message)
+            return
+        self._first_write = start_task(self._context.write(message), asyncio.get_running_loop())
+        self._first_write.add_done_callback(_retrieve_exception)
+        await self.wait_for_headers()
+        self._first_write.result()
+
+    async def wait_for_headers(self) -> None:
+        """Wait until the first write has ended, if there is one. Call this before the handler returns."""
+        if self._first_write is not None and not self._first_write.done():
+            await asyncio.wait([self._first_write])
+
     async def refuse(self, error: TenfoldError) -> NoReturn:
         """End the call with the gRPC status for `error`. gRPC does this by raising an exception."""
+        await self.wait_for_headers()
         status, text, trailing = to_status(error)
         await self._context.abort(status, text, trailing)
         raise AssertionError("abort raises")
@@ -54,6 +76,12 @@ class GrpcServerStream:
     def remaining_s(self) -> float | None:
         remaining = self._context.time_remaining()
         return None if remaining is None else float(remaining)
+
+
+def _retrieve_exception(write: asyncio.Task[None]) -> None:
+    """Keep asyncio from logging the failure of a write whose writer was cancelled. It means that the caller is gone."""
+    if not write.cancelled():
+        write.exception()
 
 
 class Context:

@@ -111,3 +111,34 @@ async def test_handler_bug_is_logged_and_its_text_is_not_sent(channel, node):
         "Watch": "a secret",
         "Call": "NoneType is the wrong reply type",
     }
+
+
+@pytest.mark.parametrize("replies_before", [0, 1])
+async def test_a_stream_that_the_server_ends_during_a_write_tells_its_caller(channel, node, replies_before):
+    """The first write is special, because it also sends the headers."""
+
+    async def watch(request, context):
+        for index in range(replies_before):
+            yield node_pb2.WatchReply(index=index)
+        context.cancel()  # It takes effect at the next wait, which is that of the write.
+        yield node_pb2.WatchReply()
+        await asyncio.Event().wait()
+
+    node.watch = watch
+    with refused(Code.UNAVAILABLE):
+        async with asyncio.timeout(10):
+            async for _ in channel.replies("Node", "Watch", WATCH):
+                pass
+
+
+async def test_a_stream_ends_although_its_handler_has_abandoned_the_first_write(channel, node):
+    async def watch(request, context):
+        write = asyncio.create_task(context._stream.write(node_pb2.WatchReply(index=7)))
+        await asyncio.sleep(0)
+        write.cancel()  # The carrier of multiplexed calls does this when its client has closed it.
+        return
+        yield
+
+    node.watch = watch
+    async with asyncio.timeout(10):
+        assert [reply.index async for reply in channel.replies("Node", "Watch", WATCH)] == [7]
