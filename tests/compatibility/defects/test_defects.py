@@ -74,7 +74,7 @@ def running(command, port, **variables):
 
 def chaos(directory, *words):
     command = [sys.executable, "-m", "tenfold", "chaos", *words, "--json"]
-    variables = {"PYTHON": sys.executable, **os.environ}
+    variables = os.environ | {"PYTHON": sys.executable}  # The inherited one is that of make, without the libraries.
     return json.loads(subprocess.run(command, cwd=directory, env=variables, stdout=subprocess.PIPE).stdout)
 
 
