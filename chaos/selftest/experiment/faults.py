@@ -210,13 +210,17 @@ class FaultPhase:
         self.progress(next(phases))
         await self._stage_moments()
         await self._sharing.sprint(self.must_end.is_set)
-        await asyncio.sleep(LOAD_S_MIN)
+        stops = plan_tour(self.options)
+        begins_with_probes = self.probes is not None and any(stop.is_staged for stop in stops[:1])
+        # The workloads also run while the probes prepare, which takes over a second with many services.
+        if not (begins_with_probes and self.options.has_many_workloads):
+            await asyncio.sleep(LOAD_S_MIN)
         began_s = now_s()
         shards = range(1, self.options.shards + 1)
         wanted = self.probes.wanted_shards if self.probes else shards
         staged_shard = min(wanted)
         other_shards = itertools.cycle([shard for shard in shards if shard != staged_shard] or shards)
-        for fault, is_planned_staged in plan_tour(self.options):
+        for fault, is_planned_staged in stops:
             self.progress(next(phases))
             # A quick run repeats no failover, so its second kill stands in for a first that no probe has met.
             stands_in = self.options.is_quick and self.probes is not None and self.probes.have_all_missed
