@@ -4,8 +4,9 @@ Such a period is an *obstacle*. It rests on the recorded faults, voters and lead
 
 * There is no majority while the faults leave no voter that can lead; see `shard_health.py`.
 * An election lasts from the fault of the leader until the next leader is seen, or else until that fault ends. If the
-  leader had no fault, it begins two election timeouts before the next leader is seen, and a planned transfer has none.
-  It explains only `ELECTION_TIMEOUTS_MAX` timeouts from its start, and from each return of the majority.
+  leader had no fault, it begins two election timeouts before the next leader is seen. That needs a recorded campaign,
+  because the change of leader may otherwise have been a planned transfer, which has no election.
+  An election explains only `ELECTION_TIMEOUTS_MAX` timeouts from its start, and from each return of the majority.
 * The clients are cut off while a fault keeps them from a leader that can lead, or from all voters.
 * A partition `with_clients` cuts only some clients off. If the zone of a request is not recorded, the partition
   explains its wait only if that lasted until the end, and the canary, which is in no zone, got an answer meanwhile.
@@ -94,10 +95,10 @@ class OutageEvidence:
         self._election_ns_max = round(ELECTION_TIMEOUTS_MAX * failover_unit_s(timeout_s) * SECOND_NS)
         self._voters = _read_voters(history)
         self._leaderships = find_leaderships(history)
-        self._transfers = {
+        self._elections = {
             (event.shard, event.term)
             for event in history.cluster_events
-            if (event.f, event.type, event.value) == (CAMPAIGN, "ok", Cause.TRANSFER)
+            if (event.f, event.type) == (CAMPAIGN, "ok") and event.value != Cause.TRANSFER
         }
         nodes = {node for voters in self._voters.values() for seen in voters for group in seen.sets for node in group}
         self._stretches = list(_split_at_faults(history, nodes))
@@ -189,7 +190,7 @@ class OutageEvidence:
             last = Obstacle(shard, OutageCause.ELECTION, Interval(term.end_ns - self._silence_ns, term.end_ns), {})
             if losses and (losses[-1].interval.end_ns >= last.interval.start_ns or DOWN in losses[-1].states.values()):
                 last = losses.pop()
-            if last.states or (shard, successor.term) not in self._transfers:
+            if last.states or (shard, successor.term) in self._elections:
                 interval = Interval(last.interval.start_ns, term.end_ns)
                 yield Obstacle(shard, last.cause, interval, last.states or {leader: REPLACED}, successor.node)
         yield from losses

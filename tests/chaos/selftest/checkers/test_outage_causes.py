@@ -49,6 +49,10 @@ def led(node, since_s, term, shard=1):
     return Event(0, ns(19), CLUSTER, "ok", "led", node=node, shard=shard, term=term, occurred_ns=ns(since_s))
 
 
+def won(node, at_s, term, cause):
+    return Event(0, ns(19), CLUSTER, "ok", "campaign", node=node, shard=1, term=term, value=cause, occurred_ns=ns(at_s))
+
+
 def history(requests, faults=(), events=(), replicas=THREE, **options):
     """Return 20 s in which n1 leads both shards at first."""
     cluster = {"nodes": NODES, "shards": 2, "replicas": replicas, "election_timeout_s": 1.0}
@@ -83,7 +87,9 @@ def test_with_five_replicas_the_same_kills_cause_only_an_election():
     [
         (cut("n1", 2, 9), [led("n2", 4, 2)], "election", ["n1"]),
         (fault("pause", "n1", 2, 4), [], "election", ["n1"]),
-        ([], [led("n2", 4, 2)], "election", ["n1"]),
+        ([], [led("n2", 4, 2), won("n2", 4, 2, "pre-vote")], "election", ["n1"]),
+        ([], [led("n2", 4, 2), won("n2", 4, 2, "transfer")], "unexplained", []),
+        ([], [led("n2", 4, 2)], "unexplained", []),
         ([*fault("kill", "n2", 1, 4), *cut("n3", 2, 4)], [], "no-majority", ["n2", "n3"]),
         (fault("disk-full", "n2 n3", 2, 4), [], "no-majority", ["n2", "n3"]),
         (fault("client-partition", "n1", 2, 9), [], "clients-cut-off", ["n1"]),
@@ -98,6 +104,8 @@ def test_with_five_replicas_the_same_kills_cause_only_an_election():
         "the leader is cut off",
         "the leader returns before an election",
         "an election without a fault",
+        "a planned transfer",
+        "a change of leader that may have been a transfer",
         "one is down and one is cut off",
         "two disks are full",
         "clients cannot reach the leader",
