@@ -314,7 +314,8 @@ def degraded_objects_document(statuses: Sequence[NodeStatus]) -> JsonObject:
 
 def degraded_objects_text(statuses: Sequence[NodeStatus]) -> list[str]:
     """Return a line for each reason why blobs are unreadable, or have less redundancy than they should."""
-    return [_describe_degraded(*pair) for pair in degraded_objects_document(statuses)["reasons"].items()]
+    lines = [_describe_degraded(*pair) for pair in degraded_objects_document(statuses)["reasons"].items()]
+    return [*lines, "  (as of the last audit, which can be several seconds old)"] if lines else []
 
 
 def _describe_degraded(reason: str, count: int) -> str:
