@@ -54,8 +54,9 @@ def test_the_guarantees_hold_while_the_chaos_job_kills_pods(launched):
     log = launched.run(f"{WATCH_PODS} > pods.txt &\n{guide_block('apply -f deploy/kubernetes-chaos.yaml')}")
     history = fetch_report(launched, "tenfold-chaos-*/report.html").with_name("history.jsonl")
     assert has_succeeded(launched, "tenfold-chaos"), log
+    assert "verdict: ok" in log
     for guarantee in ("kv-durable", "lock-expires"):
-        assert re.search(rf"{guarantee} +held", log), log
+        assert f"| {guarantee} | held |" in history.with_name("report.md").read_text()
 
     events = map(json.loads, history.read_text().splitlines())
     kills = [event for event in events if (event.get("f"), event.get("type")) == ("kill", "ok")]
