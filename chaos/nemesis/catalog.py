@@ -46,6 +46,8 @@ DOWN = Step(
 SILENT = Step("silent", "The node did not respond. It was paused or overloaded.", Effect.FREEZES, "hang", "resume")
 OBSERVED_STEPS: Mapping[str, Step] = MappingProxyType({step.name: step for step in (DOWN, SILENT)})
 """What `chaos watch` records of faults that it has not caused, and so cannot tell apart."""
+CLOSED_PORT_NOTE = "No node answered through the forwarded port."
+"""The note of an observed fault whose node may have kept running. Checkers must still allow for its death."""
 
 
 def fault_named(name: str) -> type[Fault]:

@@ -18,7 +18,7 @@ from typing import Any
 
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
 from tenfold.chaos.base.report.markup import format_count
-from tenfold.chaos.nemesis.catalog import DOWN, SILENT, step_named
+from tenfold.chaos.nemesis.catalog import CLOSED_PORT_NOTE, DOWN, SILENT, step_named
 from tenfold.chaos.nemesis.effects import Step
 from tenfold.chaos.selftest.checkers.shard_health import ShardHealth, assess_shard
 from tenfold.chaos.watch.figures import Tone
@@ -122,6 +122,7 @@ class Observer:
         self._nodes = {node.node: node for node in sample.nodes if node.node not in left_out}
         self._members |= {node.node for node in sample.nodes if is_first or node.state is NodeState.UP}
         self._follow_nodes(sample, relayed)
+        self._note_closed_port()
         self._shards = {shard.shard: shard for shard in sample.shards}
         self._journal.note_replicas({shard.shard: _voters(shard) for shard in sample.shards})
         self._journal.note_leaders((shard.shard, shard.leader, shard.term) for shard in sample.shards if shard.leader)
@@ -191,6 +192,13 @@ class Observer:
         for event in sample.events:
             if event.name in (MEMBER_ADDED, MEMBER_REMOVED) and self._shards:
                 self._announce(f"{event.text}.", Tone.MUTED)
+
+    def _note_closed_port(self) -> None:
+        """If no node answers, mark the faults of this sample and the last, during which the port may have closed."""
+        if self._silent_forwarded_ports():
+            for fault in self._node_faults.values():
+                if fault.noticed_ns >= self._sampled_ns:
+                    fault.note = CLOSED_PORT_NOTE
 
     def _describe_failure(self, node: NodeSample) -> str:
         if ports := self._silent_forwarded_ports():

@@ -114,6 +114,7 @@ def test_the_watcher_tells_a_dead_node_from_a_closed_port(laptop, tmp_path):
     watcher.terminate()
     output, _ = watcher.communicate(timeout=TIMEOUT_S)
     assert watcher.returncode == 0, output
+    assert "because they were cut off from" in output and "no majority" not in output and "3 disconnections" in output
 
 
 def test_a_client_with_several_ports_survives_the_node_behind_the_first(laptop):

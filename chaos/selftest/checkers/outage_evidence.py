@@ -22,7 +22,7 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from tenfold.chaos.base.outage import OutageCause
-from tenfold.chaos.nemesis.catalog import SILENT
+from tenfold.chaos.nemesis.catalog import CLOSED_PORT_NOTE, SILENT
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.nemesis.target import failover_unit_s
 from tenfold.chaos.selftest.checkers.availability import CANARY
@@ -242,9 +242,7 @@ def _split_at_faults(history: History, nodes: set[str]) -> Iterator[_Stretch]:
         is_held = any(overlap_ns(hold, interval) for hold in holds)
         if not active and not is_held:
             continue
-        unreachable = {
-            fault.target for fault in active if fault.step.effects & Effect.CUTS_CLIENTS and not fault.client_zones
-        }
+        unreachable = {fault.target for fault in active if _cuts_all_clients_off(fault)}
         if is_held:
             unreachable = nodes
         failures = {
@@ -272,8 +270,14 @@ def _in_force(fault: FaultPeriod, end_ns: int) -> Interval:
     return Interval(fault.start_ns, (fault.recovered_ns or end_ns) if has_lost_files else fault.end_ns)
 
 
+def _cuts_all_clients_off(fault: FaultPeriod) -> bool:
+    return fault.note == CLOSED_PORT_NOTE or bool(fault.step.effects & Effect.CUTS_CLIENTS and not fault.client_zones)
+
+
 def _state_during(fault: FaultPeriod) -> str:
-    """Return the state in which a fault leaves its node, or "" if the node still works."""
+    """Return the state in which a fault leaves its node, or "" if the node still works, as far as is known."""
+    if fault.note == CLOSED_PORT_NOTE:
+        return ""
     effects = fault.step.effects
     if effects & Effect.KILLS:
         return DOWN

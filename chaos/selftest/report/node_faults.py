@@ -14,6 +14,7 @@ from types import MappingProxyType
 from tenfold.chaos.base.report.clock import shown_s
 from tenfold.chaos.base.report.markup import Html, format_count, format_duration, section
 from tenfold.chaos.base.report.page import Lane, LaneChart, LegendEntry, Page, Span
+from tenfold.chaos.nemesis.catalog import CLOSED_PORT_NOTE
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.nemesis.faults.disk import WIPED_NOTE, Wipe
 from tenfold.chaos.nemesis.faults.membership import DESTROYED_NOTE
@@ -28,8 +29,10 @@ DRAWN_FAULTS_MAX = 1000
 BAR_SHARE_MIN = 0.006
 """The bar of an instant fault gets this share of the axis, so that it is visible."""
 CATCHING_UP = LegendEntry("catching up", "muted", dashed=True)
-NOUNS_BY_NOTE = MappingProxyType({WIPED_NOTE: Wipe.noun, DESTROYED_NOTE: "destroyed node"})
-"""A history records these faults as kills with a note."""
+NOUNS_BY_NOTE = MappingProxyType(
+    {WIPED_NOTE: Wipe.noun, DESTROYED_NOTE: "destroyed node", CLOSED_PORT_NOTE: "disconnection"}
+)
+"""A history records these as other faults with a note."""
 
 
 def of_nodes(faults: Iterable[FaultPeriod]) -> list[FaultPeriod]:

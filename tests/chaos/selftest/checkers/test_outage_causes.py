@@ -6,6 +6,7 @@ import pytest
 
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
 from tenfold.chaos.cli import app
+from tenfold.chaos.nemesis.catalog import CLOSED_PORT_NOTE
 from tenfold.chaos.selftest.checkers.outage_causes import explain_outages
 from tenfold.chaos.selftest.checkers.shard_health import assess_shard
 from tenfold.chaos.selftest.history import CLUSTER, NEMESIS, Event, History, LockFacts, Operation, Recorder, make_header
@@ -19,7 +20,7 @@ from tests.chaos.base.report.reports import ReportReader
 NODES = ["n1", "n2", "n3", "n4", "n5"]
 THREE = {"1": ["n1", "n2", "n3"], "2": ["n1", "n4", "n5"]}
 FIVE = {"1": NODES, "2": NODES}
-UNDO = {"kill": "restart", "pause": "resume", "disk-full": "make-room", "slow-disk": "speed-up"}
+UNDO = {"kill": "restart", "down": "restart", "pause": "resume", "disk-full": "make-room", "slow-disk": "speed-up"}
 
 
 def ns(seconds):
@@ -119,6 +120,11 @@ def test_with_five_replicas_the_same_kills_cause_only_an_election():
 )
 def test_the_cause_of_a_wait(faults, events, cause, nodes):
     assert causes([wait(2, 4.1)], faults, events) == [(cause, [1], nodes)]
+
+
+@pytest.mark.parametrize(("note", "cause"), [(CLOSED_PORT_NOTE, "clients-cut-off"), ("It led 1 shard.", "no-majority")])
+def test_nodes_behind_a_closed_port_are_not_said_to_be_down(note, cause):
+    assert causes([wait(2, 9)], fault("down", "n1 n2 n3", 2, 9, note=note)) == [(cause, [1], ["n1", "n2", "n3"])]
 
 
 def test_a_short_election_does_not_explain_a_long_stall():
