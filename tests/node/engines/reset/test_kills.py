@@ -21,6 +21,7 @@ from tenfold.proto.gen.reset_pb2 import ResetRequest
 from tests.client.cache.cache_world import BOUND, DURABLE, IN_MEMORY
 from tests.client.contract.world import ContractWorld
 from tests.node.engines.reset.reset_world import ResetWorld, stalled_pass
+from tests.waiting import advance_time
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.long]
 
@@ -79,7 +80,7 @@ def slow_down_syncs(monkeypatch):
     sync = MemoryFile.sync
 
     async def delayed_sync(file):
-        await asyncio.sleep(SLOW_SYNC_S)
+        await advance_time(SLOW_SYNC_S)
         await sync(file)
 
     monkeypatch.setattr(MemoryFile, "sync", delayed_sync)
