@@ -47,7 +47,9 @@ SILENT = Step("silent", "The node did not respond. It was paused or overloaded."
 OBSERVED_STEPS: Mapping[str, Step] = MappingProxyType({step.name: step for step in (DOWN, SILENT)})
 """What `chaos watch` records of faults that it has not caused, and so cannot tell apart."""
 CLOSED_PORT_NOTE = "No node answered through the forwarded port."
-"""The note of an observed fault whose node may have kept running. Checkers must still allow for its death."""
+"""The note of an observed fault whose node may have kept running. Histories store this text, so it must not change.
+
+Only reports read it. The checkers still treat the fault as its step says, because the node may also have died."""
 
 
 def fault_named(name: str) -> type[Fault]:

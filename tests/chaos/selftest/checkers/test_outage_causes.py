@@ -6,7 +6,6 @@ import pytest
 
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
 from tenfold.chaos.cli import app
-from tenfold.chaos.nemesis.catalog import CLOSED_PORT_NOTE
 from tenfold.chaos.selftest.checkers.outage_causes import explain_outages
 from tenfold.chaos.selftest.checkers.shard_health import assess_shard
 from tenfold.chaos.selftest.history import CLUSTER, NEMESIS, Event, History, LockFacts, Operation, Recorder, make_header
@@ -122,8 +121,12 @@ def test_the_cause_of_a_wait(faults, events, cause, nodes):
     assert causes([wait(2, 4.1)], faults, events) == [(cause, [1], nodes)]
 
 
-@pytest.mark.parametrize(("note", "cause"), [(CLOSED_PORT_NOTE, "clients-cut-off"), ("It led 1 shard.", "no-majority")])
+@pytest.mark.parametrize(
+    ("note", "cause"),
+    [("No node answered through the forwarded port.", "clients-cut-off"), ("It led 1 shard.", "no-majority")],
+)
 def test_nodes_behind_a_closed_port_are_not_said_to_be_down(note, cause):
+    """The note is spelled out, because stored histories contain it."""
     assert causes([wait(2, 9)], fault("down", "n1 n2 n3", 2, 9, note=note)) == [(cause, [1], ["n1", "n2", "n3"])]
 
 
