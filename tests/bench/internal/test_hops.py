@@ -1,6 +1,7 @@
 """`tenfold bench hops` lists what most requests have in common."""
 
 import json
+from collections import Counter
 
 import pytest
 
@@ -11,6 +12,21 @@ from tenfold.cluster.errors import Code
 from tests.refused import refused
 
 STARTS_NS = [0, 100_000, 200_000, 300_000]
+ENDING_HOPS = (
+    "task _compute_reply",  # On Python 3.11, the eager task ends in a hop of its own.
+    "callback TimeSlices._clear_overdraft",  # It follows a first hop that took longer than `CHARGED_S_MIN`.
+)
+"""The hops that may follow the reply to a read. Whether they do depends on the interpreter and on the host's load."""
+
+
+def further_hops(rows):
+    """Return the labels of the hops after the first, less one of each of `ENDING_HOPS`."""
+    labels = [row["label"] for row in rows[1:] if row["depth"] == 0]
+    return list((Counter(labels) - Counter(ENDING_HOPS)).elements())
+
+
+def hops_named(*labels):
+    return [{"label": label, "depth": 0} for label in labels]
 
 
 def test_rows_have_medians_and_leave_out_rare_spans():
@@ -35,6 +51,14 @@ def test_a_request_that_another_node_has_served_is_an_error():
         typical_rows({"leader": spans}, STARTS_NS, STARTS_NS)
 
 
+def test_a_read_on_a_busy_host_has_no_further_hop():
+    assert further_hops(hops_named(ARRIVAL, *ENDING_HOPS)) == []
+
+
+def test_a_read_whose_task_waits_once_has_a_further_hop():
+    assert further_hops(hops_named(ARRIVAL, "task _compute_reply", *ENDING_HOPS)) == ["task _compute_reply"]
+
+
 @pytest.mark.long
 def test_a_read_of_a_real_node_is_answered_in_its_first_hop(tmp_path):
     arguments = ["bench", "hops", "--request", "get", "--requests", "100", "--out", str(tmp_path)]
@@ -42,5 +66,5 @@ def test_a_read_of_a_real_node_is_answered_in_its_first_hop(tmp_path):
     report = json.loads((tmp_path / "hops-get.json").read_text())
     first_hop, its_step = report["rows"][:2]
     assert (first_hop["label"], its_step["label"]) == (ARRIVAL, "write the replies that are ready")
-    assert report["hops"] <= 2  # On Python 3.11, the eager task ends in a hop of its own.
+    assert further_hops(report["rows"]) == []
     assert first_hop["instructions"] > its_step["instructions"] > 0
