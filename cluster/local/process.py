@@ -62,6 +62,8 @@ def _process_if_in(pid: int, directory: Path) -> psutil.Process | None:
         process = psutil.Process(pid)
     except (psutil.Error, ValueError):
         return None
+    except FileNotFoundError:  # psutil lets this through if the pid was free, and was taken just after the lookup.
+        return None
     return process if _node_directory(process) == directory else None
 
 

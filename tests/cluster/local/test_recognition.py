@@ -1,5 +1,7 @@
 """A node's process is recognised by its command line and working directory, and never by a pid alone."""
 
+import builtins
+import errno
 import gc
 import os
 import shutil
@@ -89,6 +91,21 @@ def test_a_process_is_found_without_a_run_file_and_by_no_other_directory(tmp_pat
         assert processes.find({node_directory: child.pid, moved: child.pid}) == {}
     assert not processes.is_alive(by_directory[node_directory])
     assert processes.find({node_directory: child.pid}) == {}
+
+
+def test_a_recorded_pid_that_a_new_process_takes_during_the_lookup_is_no_node(tmp_path, monkeypatch):
+    """After a container has restarted, the launcher's own children and threads get the pids of the old nodes."""
+    unborn = [f"/proc/{os.getpid()}/stat"]
+    real_open = builtins.open
+
+    def open_before_the_birth(path, *arguments, **options):
+        if path in unborn:
+            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), unborn.pop())
+        return real_open(path, *arguments, **options)
+
+    monkeypatch.setattr(builtins, "open", open_before_the_birth)
+    assert processes.find({tmp_path / "n1": os.getpid()}) == {}
+    assert not unborn
 
 
 async def test_a_node_is_marked_born_before_its_first_process_starts(tmp_path, monkeypatch):
