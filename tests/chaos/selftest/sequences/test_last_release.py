@@ -21,6 +21,7 @@ from tenfold.chaos.selftest.sequences.runner import Access, Plan, SequenceRunner
 from tenfold.chaos.selftest.sequences.sequence import CALL_DEADLINE_S
 from tenfold.chaos.selftest.sequences.table import Side
 from tenfold.chaos.selftest.service import CORE_SERVICES, load_tables, service_of, transparency_of
+from tenfold.chaos.selftest.services.cache import operations as cache_operations
 from tenfold.chaos.selftest.services.cache.operations import DurableKeys
 from tenfold.chaos.selftest.workloads.registry import workloads_with
 from tenfold.client.clusters import create_client
@@ -43,6 +44,19 @@ TABLES = {table.name: table for table in load_tables(WORKLOADS)}
 @pytest.fixture(scope="module")
 def checkout(tmp_path_factory):
     return check_out(LAST_RELEASE, tmp_path_factory.mktemp("release"))
+
+
+@pytest.fixture(autouse=True)
+def comparable_stream(monkeypatch):
+    """Excuse the `active-time` of consumers in XINFO STREAM FULL, which the upgrade guide lists as a correction."""
+    without_clock_times = cache_operations._without_clock_times
+
+    def without_active_time(reply):
+        is_new_consumer = isinstance(reply, list) and reply[:5:2] == [b"name", b"seen-time", b"active-time"]
+        return without_clock_times(reply[:4] + reply[6:] if is_new_consumer else reply)
+
+    monkeypatch.setattr(cache_operations, "_without_clock_times", without_active_time)
+    return without_active_time
 
 
 @asynccontextmanager
@@ -106,6 +120,19 @@ async def test_no_answer_has_changed_since_the_last_release(table, checkout, tmp
     operations = TABLES[table].operations().keys()
     assert len(compared) >= ROUNDS * STEPS_PER_ROUND
     assert len(operations - compared) <= MISSED_SHARE_MAX * len(operations)
+
+
+def consumers(*fields):
+    return [b"consumers", [[b"name", b"ann", b"seen-time", 7, *fields]]]
+
+
+def test_the_active_time_of_a_consumer_is_excused(comparable_stream):
+    assert comparable_stream(consumers(b"active-time", 7, b"pel-count", 2)) == consumers(b"pel-count", 2)
+
+
+def test_the_field_after_the_active_time_is_still_compared(comparable_stream):
+    today, release = consumers(b"active-time", 7, b"pel-count", 1), consumers(b"pel-count", 2)
+    assert comparable_stream(today) != comparable_stream(release)
 
 
 async def test_a_changed_answer_is_found(tmp_path):
