@@ -96,6 +96,7 @@ from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.formats.counts import format_count
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology
+from tenfold.node.engines.database.vfs import closing_new_connections
 from tenfold.proto.gen.explain_pb2 import StateFingerprint
 
 CHECK_INTERVAL_S = 0.1
@@ -750,18 +751,24 @@ class Run:
             raise ViolationFound
 
 
+def _run_and_release(options: Options) -> SeedResult:
+    """A simulated node is killed or abandoned, so it never closes its databases, which keep the whole run in memory."""
+    with closing_new_connections():
+        return Run(options).execute()
+
+
 def run_seed(options: Options) -> SeedResult:
     """Run one seed, leaving no global state behind except for the modules that a workload file shares."""
-    result = Run(options).execute()
+    result = _run_and_release(options)
     while is_workload_file(options.workload) and share_refused_modules(Path(options.workload)):
-        result = Run(options).execute()
+        result = _run_and_release(options)
     if result.verdict is not Verdict.OK or not options.services or not result.faults:
         return result
     has_scenarios = options.scenarios is Further.AFTERWARDS and options.duration_s >= SCENARIOS_DURATION_S_MIN
     further = [options.for_scenarios()] if has_scenarios else []
     further += [options.for_sequences()] if options.sequences is Further.AFTERWARDS else []
     deciding, rows = result, result.guarantees
-    for later in (Run(part).execute() for part in further):
+    for later in map(_run_and_release, further):
         rows = merge_rows(rows, later.guarantees)
         if worst_verdict([deciding.verdict, later.verdict]) is not deciding.verdict:
             deciding = later

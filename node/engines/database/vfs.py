@@ -9,7 +9,8 @@ connection, and the Raft log provides durability.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any
 
 import apsw
@@ -27,6 +28,7 @@ UNIX_EPOCH_JULIAN_MS = 210_866_760_000_000
 PRAGMAS = ("page_size=4096", "journal_mode=MEMORY", "synchronous=OFF", "temp_store=MEMORY", "mmap_size=0")
 CACHED_STATEMENTS_MAX = 200
 """How many prepared statements a connection keeps for reuse."""
+VFS_NAME_PREFIX = "tenfold-"
 
 
 class PageFile:
@@ -87,7 +89,7 @@ class PageVFS(apsw.VFS):
     """The file system of one connection. SQLite reads the date from `clock`, or from the system if that is None."""
 
     def __init__(self, pages: PageStore, clock: Clock | None) -> None:
-        self.name = f"tenfold-{id(self)}"
+        self.name = f"{VFS_NAME_PREFIX}{id(self)}"
         self._pages = pages
         self._clock = clock
         super().__init__(self.name, "")  # "" inherits all other methods from the system's default VFS.
@@ -130,6 +132,22 @@ def connect(pages: PageStore, clock: Clock | None = None, random: Random | None 
     if random is not None:
         _replace_random_functions(connection, random)
     return connection
+
+
+@contextmanager
+def closing_new_connections() -> Iterator[None]:
+    """Close the connections that `connect` opens within the block and that are still open at its end.
+
+    SQLite refers to a connection's file and functions where the garbage collector cannot see it. If these lead back to
+    the connection, as they do in a node, none of it is ever freed unless the connection is closed.
+    """
+    earlier = set(apsw.connections())
+    try:
+        yield
+    finally:
+        for connection in apsw.connections():
+            if connection not in earlier and connection.open_vfs.startswith(VFS_NAME_PREFIX):
+                connection.close(force=True)
 
 
 def _replace_random_functions(connection: apsw.Connection, random: Random) -> None:
