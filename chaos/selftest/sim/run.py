@@ -752,7 +752,10 @@ class Run:
 
 
 def _run_and_release(options: Options) -> SeedResult:
-    """A simulated node is killed or abandoned, so it never closes its databases, which keep the whole run in memory."""
+    """Execute one run, and then close the databases of its nodes.
+
+    A simulated node is killed or abandoned, so it never closes them itself. They would keep the whole run in memory.
+    """
     with closing_new_connections():
         return Run(options).execute()
 
