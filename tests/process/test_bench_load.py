@@ -6,7 +6,7 @@ import os
 import signal
 import sys
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from contextlib import AsyncExitStack
 
 import psutil
@@ -160,6 +160,11 @@ async def test_a_workload_file_is_limited_by_its_lock_and_each_zone_by_its_dista
     (curve,) = report["curves"]
     assert curve["limit"] == "lock" and 3 < curve["peak_per_s"] <= 6
     puts = [row for row in report["zones"] if row["request"] == "put"]
-    assert {row["down"] for row in puts} == {None, "us", "eu", "ap"} and len(report["zones"]) == 6 * 3 * 4
+    clients = defaultdict(set)
+    for row in puts:
+        clients[row["down"], row["leaders"]].add(row["zone"])
+    placements = [(None, "us"), (None, "eu"), (None, "ap"), ("us", "eu"), ("us", "ap"), ("eu", "us"), ("ap", "us")]
+    assert clients == {(down, leaders): {"us", "eu", "ap"} - {down} for down, leaders in placements}
+    assert len(report["zones"]) == 4 * len(puts)
     assert [row["minimum_ms"] for row in puts[:3]] == [10, 20, 80]
     assert all(-2 < row["p50_ms"] - row["minimum_ms"] < 40 for row in report["zones"])
