@@ -46,7 +46,9 @@ def test_the_run_without_arguments_passes(tmp_path):
 def test_an_acknowledgement_before_the_sync_is_too_early_and_loses_a_write(faults, text, tmp_path):
     options = "--faults", faults, "--rounds", 1, "--duration", "3s", "--bug", "log-acknowledged-before-sync"
     code, results, output = run_chaos(tmp_path, *options)
-    assert (code, results["kv-durable"]) == (1, "violated") and text in output, output
+    assert (code, results["kv-durable"]) == (1, "violated"), output
+    # The terminal shows only the first finding of each guarantee, which may be an increment that was lost.
+    assert text in (tmp_path / "run/report.md").read_text(), output
 
 
 @pytest.mark.extended
