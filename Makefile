@@ -1,6 +1,11 @@
 # All targets share the virtual environment .venv, which is rebuilt when its inputs change. `make help` lists them.
 
-PYTHON ?= python3
+SUPPORTED_PYTHONS := 3.14 3.13 3.12 3.11
+IS_SUPPORTED := -c 'import sys; sys.exit("%d.%d" % sys.version_info[:2] not in "$(SUPPORTED_PYTHONS)".split())'
+# Use python3 if its version is supported, and otherwise the newest supported Python on the PATH.
+PYTHON ?= $(shell for python in python3 $(SUPPORTED_PYTHONS:%=python%); do $$python $(IS_SUPPORTED) 2>/dev/null && echo $$python && exit; done; echo python3)
+NEWEST_PYTHON := $(firstword $(SUPPORTED_PYTHONS))
+OLDEST_PYTHON := $(lastword $(SUPPORTED_PYTHONS))
 VENV := .venv
 BIN := $(VENV)/bin
 DEMO_READY := $(VENV)/.demo-ready
@@ -10,7 +15,6 @@ NIGHT ?= 60m
 JOBS ?= 2
 FUZZ ?= $(basename $(notdir $(wildcard tests/fuzz/targets/*.py tests/extensions/*/fuzz/*.py)))
 FUZZ_SECONDS ?= 600
-NEWEST_PYTHON := 3.14
 # The quick tests use about 150 s. The set-up and the collection need another 90, and two cores have 360 in three minutes.
 TEST_CPU_SECONDS ?= 190
 
@@ -28,7 +32,7 @@ export AWS_EC2_METADATA_DISABLED := true
 export PATH := $(PATH):$(CURDIR)/build/ci/bin
 
 .PHONY: help setup demo gate test test-readme test-long test-experiments test-walkthroughs test-adapters test-extended
-.PHONY: test-core-alone test-extended-alone test-newest-python test-lowest test-all programs check release-check coverage times stages
+.PHONY: test-core-alone test-extended-alone test-oldest-python test-lowest test-all programs check release-check coverage times stages
 .PHONY: static format-check fmt lint types
 .PHONY: contracts generated proto reference animation comparison-pictures site golden transcripts chaos chaos-night sim-night fuzz bench clean
 
@@ -40,7 +44,8 @@ SETUP_INPUTS := requirements.txt pyproject.toml tenfold/old_names.py
 # Installs Tenfold and the pinned packages. $(1) are options of the script.
 define install
 	@[ "$$(uname -s)" = Linux ] || { echo "Tenfold needs Linux; run it in a Linux container or virtual machine." >&2; exit 1; }
-	@$(PYTHON) -c 'import sys; sys.exit(0 if sys.version_info >= (3, 11) else "Python 3.11 or newer is needed; run make PYTHON=...")'
+	@$(PYTHON) $(IS_SUPPORTED) || { echo "Tenfold needs Python $(OLDEST_PYTHON) to $(NEWEST_PYTHON), but $(PYTHON) is $$($(PYTHON) --version 2>&1)." \
+	  "Put python$(NEWEST_PYTHON) on the PATH, or run make PYTHON=/path/to/python$(NEWEST_PYTHON)." >&2; exit 1; }
 	@echo "setup: installing Tenfold and the pinned packages into $(VENV), hashes checked"
 	@$(PYTHON) .ci/install.py $(VENV) $(1)
 	@touch $@
@@ -105,10 +110,10 @@ test-extended-alone: $(READY) ## run the extended tests that need the whole mach
 
 test-all: test test-readme test-core-alone test-experiments test-long test-walkthroughs test-extended test-extended-alone ## run the tests that need no further environment
 
-NEWEST := build/ci/venv-$(NEWEST_PYTHON)
-test-newest-python: ## run the quick tests on the newest supported Python
-	@python=$$(.ci/programs python $(NEWEST_PYTHON)) && "$$python" .ci/install.py $(NEWEST)
-	@$(NEWEST)/bin/python -m pytest -n 3 $(QUICK)
+OLDEST := build/ci/venv-$(OLDEST_PYTHON)
+test-oldest-python: ## run the quick tests on the oldest supported Python
+	@python=$$(.ci/programs python $(OLDEST_PYTHON)) && "$$python" .ci/install.py $(OLDEST)
+	@$(OLDEST)/bin/python -m pytest -n 3 $(QUICK)
 
 COVERAGE := build/coverage/venv
 $(COVERAGE)/.ready: $(SETUP_INPUTS)
@@ -122,8 +127,8 @@ coverage: $(COVERAGE)/.ready ## report the lines of the core that its tests neve
 include tests/third_party.mk
 
 LOWEST := build/lowest
-test-lowest: $(READY) ## run the quick tests with every direct dependency at its lower bound (needs Python 3.11)
-	@$(BIN)/uv venv --quiet --clear --python 3.11 $(LOWEST)
+test-lowest: $(READY) ## run the quick tests with every direct dependency at its lower bound
+	@python=$$(.ci/programs python $(OLDEST_PYTHON)) && $(BIN)/uv venv --quiet --clear --python "$$python" $(LOWEST)
 	@$(BIN)/uv pip install --quiet --python $(LOWEST) --resolution lowest-direct --only-binary :all: --extra dev -r pyproject.toml
 	@$(BIN)/uv pip install --quiet --python $(LOWEST) --no-deps --no-build-isolation -e .
 	@$(LOWEST)/bin/python -m pytest -n 4 $(QUICK)
@@ -135,7 +140,7 @@ gate: static test test-readme ## run before a commit: the static checks, the qui
 
 check: gate test-core-alone test-experiments test-long test-walkthroughs test-adapters ## run everything that a change must pass, as CI does
 
-RELEASE_TARGETS := site test-extended test-extended-alone test-newest-python test-lowest test-compatibility test-java-go \
+RELEASE_TARGETS := site test-extended test-extended-alone test-oldest-python test-lowest test-compatibility test-java-go \
   test-real-servers test-stream-processors test-container test-kubernetes
 RUN ?= $(RELEASE_TARGETS)
 release-check: $(READY) programs ## run or resume all that CI leaves out; RUN chooses targets, and AGAIN forgets their results

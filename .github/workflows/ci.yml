@@ -24,7 +24,7 @@ jobs:
     timeout-minutes: 60 # Twice what the longest stage needs, with the download of the image and the packages.
     container:
       # The script installs Debian's packages, and some tests need root. In CI, a skipped test fails.
-      image: python:3.11-bookworm
+      image: python:3.14-bookworm
       # Tests create network namespaces. They also kill processes, whose orphans an init process must reap.
       options: --privileged --init
     steps:

@@ -76,9 +76,11 @@ def _import_path(module: str) -> str:
 
 
 def _own_classes(owner: type) -> list[type]:
-    """Return a class and those of its bases that are in the same top-level package."""
+    """Return a class and those of its bases that have a class statement in the same top-level package."""
     package = owner.__module__.partition(".")[0]
-    return [base for base in owner.__mro__ if base.__module__.partition(".")[0] == package]
+    bases = (base for base in owner.__mro__ if base.__module__.partition(".")[0] == package)
+    # The module does not hold a base that a call has made, as in `class Put(NamedTuple("Put", ...))`.
+    return [base for base in bases if getattr(inspect.getmodule(base), base.__name__, None) is base]
 
 
 def _function_of(member: Any) -> Any:

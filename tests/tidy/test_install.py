@@ -2,18 +2,29 @@
 
 import hashlib
 import os
+import re
 import runpy
+import shutil
 import subprocess
 import sys
+import tomllib
 import zipfile
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from packaging.specifiers import SpecifierSet
 
 from tests.tidy import tree
 
 SCRIPT = tree.ROOT / ".ci/install.py"
+FAKE_PYTHON = """#!/bin/sh
+case $1 in
+  -c) exec {real} -S -c "import sys; sys.version_info = tuple(map(int, '{version}'.split('.'))); $2" ;;
+  --version) echo Python {version} ;;
+  *) echo {name} installs ;;
+esac
+"""
 install = SimpleNamespace(**runpy.run_path(str(SCRIPT)))
 
 BACKEND = """
@@ -50,6 +61,44 @@ def test_every_package_of_the_demo_is_pinned_with_hashes(monkeypatch):
     requirements = install.demo_requirements()
     text = install.pinned_requirements(requirements)
     assert text.count(" \\\n    --hash=") > text.count("==") >= len(requirements) and "\npsycopg[binary]==" in text
+
+
+def run_setup(folder, version_by_command):
+    """Run `make setup` with only these Pythons on the PATH. Each one prints its name instead of installing."""
+    for program in ("touch", "uname"):
+        (folder / program).symlink_to(shutil.which(program))
+    for name, version in version_by_command.items():
+        (folder / name).write_text(FAKE_PYTHON.format(name=name, version=version, real=sys.executable))
+        (folder / name).chmod(0o755)
+    command = [shutil.which("make"), f"VENV={folder}", "setup"]
+    return subprocess.run(command, cwd=tree.ROOT, env={"PATH": str(folder)}, capture_output=True, text=True, timeout=60)
+
+
+@pytest.mark.parametrize(
+    ("version_by_command", "chosen"),
+    [
+        ({"python3": "3.11", "python3.14": "3.14"}, "python3"),
+        ({"python3": "3.15", "python3.11": "3.11", "python3.14": "3.14"}, "python3.14"),
+        ({"python3": "3.10", "python3.12": "3.12"}, "python3.12"),
+    ],
+)
+def test_setup_chooses_a_supported_python(tmp_path, version_by_command, chosen):
+    result = run_setup(tmp_path, version_by_command)
+    assert result.returncode == 0 and f"{chosen} installs\n" in result.stdout, result
+
+
+def test_setup_refuses_an_unsupported_python_before_it_installs_anything(tmp_path):
+    result = run_setup(tmp_path, {"python3": "3.15"})
+    assert result.returncode != 0 and "installs" not in result.stdout
+    assert "needs Python 3.11 to 3.14, but python3 is Python 3.15." in result.stderr
+
+
+def test_the_package_and_ci_agree_with_the_makefile_on_the_versions_of_python():
+    supported = re.search(r"^SUPPORTED_PYTHONS := (.*)", tree.read("Makefile"), re.MULTILINE)[1].split()
+    required = SpecifierSet(tomllib.loads(tree.read("pyproject.toml"))["project"]["requires-python"])
+    assert supported == list(required.filter(f"3.{minor}" for minor in range(30, 0, -1)))
+    assert tree.read(".python-version").strip() == supported[0]
+    assert f"image: python:{supported[0]}-" in tree.read(".github/workflows/ci.yml")
 
 
 def write_wheel(folder, name, files):
