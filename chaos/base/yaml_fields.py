@@ -186,7 +186,7 @@ def _has_tag(node: yaml.Node) -> bool:
     This looks at the source text, because the parser leaves no trace of a lone `!`, as in `! grep x`.
     """
     mark = node.start_mark
-    return mark is not None and mark.buffer is not None and mark.buffer[mark.pointer] == "!"
+    return mark is not None and mark.buffer is not None and mark.buffer.startswith("!", mark.pointer)
 
 
 def read_yaml(path: Path) -> Value:

@@ -20,7 +20,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from inspect import isawaitable, iscoroutinefunction
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 from tenfold.client.cache.commands import LEASE, LEASE_MS, READ, RELEASE, RENEW, STORE
 from tenfold.client.cache.connection import RedisCommand, RedisReply
@@ -173,7 +173,6 @@ class ReadThrough:
 
     async def get(self, request: LoadRequest) -> bytes:
         """Return a key's value, from the cache or from the loader, and start a background refresh if one is due."""
-        value: bytes
         value, left_ms = await self._execute(request, READ)
         if not request.lifetime.is_fresh(value, left_ms):
             with self._context.tasks.until_closed():
@@ -181,7 +180,7 @@ class ReadThrough:
         if not request.lifetime.is_before_refresh(value, left_ms) and request.db_and_key not in self._refreshing:
             self._refreshing.add(request.db_and_key)
             self._context.tasks(self._refresh_ahead(request), "cache-ahead")
-        return value
+        return cast(bytes, value)
 
     async def _load_or_wait(self, request: LoadRequest) -> bytes:
         """Load the value. If another caller is doing that, return the stale value, or else wait for the new one."""

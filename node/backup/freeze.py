@@ -14,7 +14,7 @@ import asyncio
 import secrets
 from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ports import Channel, ChannelBroken
@@ -117,9 +117,8 @@ async def _try_freeze(
         stream = channel.replies("Backup", "Freeze", request)
         streams.push_async_callback(stream.aclose)
         async with asyncio.timeout(pause_s):
-            reply: backup_pb2.FreezeReply
             async for reply in stream:  # The node sends one reply, and stays frozen while the stream is open.
-                return reply
+                return cast(backup_pb2.FreezeReply, reply)
         raise ChannelBroken("the stream ended early")
 
     async def resume(channel: Channel) -> bool:

@@ -154,7 +154,8 @@ def _fault_in(decision: trace_pb2.GateDecision, protocol: str) -> Rule | None:
     if not decision.HasField("fault"):
         return None
     fields = {field.name: value for field, value in decision.fault.ListFields()}
-    return Rule(**fields | {"kind": decision.fault.kind, "protocol": protocol, "id": ""})
+    fields.update(kind=decision.fault.kind, protocol=protocol, id="")
+    return Rule(**fields)
 
 
 class Watcher:

@@ -433,7 +433,7 @@ def test_edge(clients):
         threading.Thread(target=server.serve_forever, daemon=True).start()
         edge.apply(configuration | {"services": {"shop": f"127.0.0.1:{server.server_port}"}})
         wait_until(lambda: edge_status(clients, "/open") == 204)
-        token = jwt.encode({"exp": old.YEAR_2100_S}, old.JWT_SECRET)
+        token = jwt.encode({"exp": old.YEAR_2100_S}, jwt.Key.load(old.JWT_SECRET, "HS256"))
         credentials = [("/jwt", {"authorization": f"Bearer {token}"})]
         for name in old.GENERATIONS:
             login = base64.b64encode(f"{name}-bob:password".encode()).decode()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Mapping
 from dataclasses import dataclass
-from typing import Any, Literal, Protocol
+from typing import Any, Literal, Protocol, cast
 
 Outcome = Literal["ok", "failed", "unknown"]
 
@@ -76,7 +76,7 @@ def comparable(value: Any) -> Hashable:
         return (dict, frozenset((comparable(name), comparable(item)) for name, item in value.items()))
     if isinstance(value, set | frozenset):
         return frozenset(map(comparable, value))
-    return value if isinstance(value, Hashable) else (type(value), repr(value))
+    return value if isinstance(value, Hashable) else cast(Hashable, (type(value), repr(value)))
 
 
 def show(value: Any) -> str:

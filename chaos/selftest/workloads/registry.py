@@ -15,7 +15,7 @@ import importlib
 from collections.abc import Mapping
 from pathlib import Path
 from types import ModuleType
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from tenfold.cluster import extensions
 from tenfold.cluster.errors import invalid
@@ -65,12 +65,11 @@ def find_workload_file(names: str) -> Path | None:
 
 def load_spec(name: str) -> WorkloadSpec:
     """Return a built-in workload, or that of a workload file, without running the file."""
-    spec: WorkloadSpec
     if is_workload_file(name):
         spec = importlib.import_module("tenfold.chaos.selftest.workloads.user.processes").create_spec(Path(name))
     else:
         spec = load_modules("workload")[name].WORKLOAD
-    return spec
+    return cast("WorkloadSpec", spec)
 
 
 def workloads_with(module_name: str) -> list[str]:

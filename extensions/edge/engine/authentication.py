@@ -245,7 +245,7 @@ class JwtPolicy(AuthenticationPolicy):
             try:
                 return jwt.decode(
                     token,
-                    key,
+                    jwt.Key.load(key, algorithm),
                     [algorithm],
                     {"require": ["exp"], "verify_iat": False, "verify_sub": False, "verify_jti": False},
                     audience=settings.audience or None,

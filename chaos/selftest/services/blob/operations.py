@@ -185,7 +185,8 @@ class Buckets(Table):
     async def notify(self, bucket: str, target: str, **options: Any) -> None:
         self._has_notifications = True
         await self.client.stream.create_if_absent(self._events, 1)
-        await self.client.blob.notify(self.prefix + bucket, **options | {target: self._events})
+        options[target] = self._events
+        await self.client.blob.notify(self.prefix + bucket, **options)
 
     @operation(Role.DRAINS, bucket=BUCKETS, drops=lambda dice: dice.randrange(6) == 0)
     async def empty(self, bucket: str, drops: bool = False) -> None:

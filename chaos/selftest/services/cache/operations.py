@@ -224,7 +224,7 @@ class CacheTable(Table):
         (value,) = await self._send(READS[kind].format(key))
         if kind == b"hash" and value:
             value = _pairs(value)
-            fields = self._name(key).encode(), b"FIELDS", len(value), *value
+            fields: RedisCommand = self._name(key).encode(), b"FIELDS", len(value), *value
             expiries = map(_expiry, *await self._send((b"HPEXPIRETIME", *fields), (b"HPTTL", *fields)))
             entries = zip(value.items(), expiries, strict=False)
             value = {field: {"value": content, "expiry": expiry} for (field, content), expiry in entries}

@@ -157,9 +157,10 @@ class Queues(QueueTable):
     )
     async def send(self, body: str, timer: dict[str, int] | None = None, **options: Any) -> object:
         options.pop("priority" if self._is_fifo else "group", None)
+        options.update(timer or {})
 
         async def send() -> str:
-            message_id = await self.client.queue.send(self.prefix + "jobs", expand(body), **options | (timer or {}))
+            message_id = await self.client.queue.send(self.prefix + "jobs", expand(body), **options)
             # The number shows which message a duplicate repeats.
             return f"stored as message {self._ids.setdefault(message_id, len(self._ids) + 1)}"
 

@@ -134,7 +134,7 @@ def simulated_host() -> Iterator[None]:
             os.environ[name] = value
         time.tzset()
         methods: list[tuple[type, str, Callable[..., object]]] = [
-            (datetime.datetime, "now", lambda cls, tz=None: cls.fromtimestamp(time.time(), tz)),
+            (datetime.datetime, "now", _now),
             (
                 datetime.datetime,
                 "utcnow",
@@ -147,6 +147,10 @@ def simulated_host() -> Iterator[None]:
             method.__name__ = name  # `pickle` stores a method by its name.
             _set_in_builtin_class(owner, name, classmethod(method))
         yield
+
+
+def _now(cls: type[datetime.datetime], tz: datetime.tzinfo | None = None) -> datetime.datetime:
+    return cls.fromtimestamp(time.time(), tz)
 
 
 def _set_in_builtin_class(owner: type, name: str, value: object) -> None:

@@ -31,7 +31,7 @@ from typing import Any
 
 from tenfold.chaos.selftest.history import PROGRAM, EventType, Json, LockFacts
 from tenfold.chaos.selftest.models.builtin import Counter, Register, Set
-from tenfold.chaos.selftest.models.operation import Operation, Outcome
+from tenfold.chaos.selftest.models.operation import Model, Operation, Outcome
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, LogicalProcess
 from tenfold.chaos.selftest.workloads.user.aiming import Moment, Point
 from tenfold.chaos.selftest.workloads.user.assertion_watch import AssertionWatch, is_users_assertion
@@ -47,7 +47,7 @@ from tenfold.cluster.errors import Code, InvalidArgument, TenfoldError
 STOP_GRACE_S = 20.0
 CLEANUP_S = 5.0
 """How long a cancelled step may take to clean up, and a client to close."""
-BUILT_IN_MODELS = {"register": Register, "counter": Counter, "set": Set}
+BUILT_IN_MODELS: dict[str, Callable[[], Model]] = {"register": Register, "counter": Counter, "set": Set}
 OWN_MODEL = "own"
 EVENT_TYPES: dict[Outcome, EventType] = {"ok": "ok", "failed": "fail", "unknown": "info"}
 

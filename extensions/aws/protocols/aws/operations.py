@@ -15,7 +15,7 @@ import uuid
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from hashlib import sha256
-from typing import Any
+from typing import Any, cast
 
 import structlog
 
@@ -238,7 +238,6 @@ async def _parse_body(request: Request, in_thread: bool) -> Json:
     if encoding not in ("", "identity"):
         raise ShapeError(Problem.UNSUPPORTED, f"Content-Encoding {encoding} is not supported")
     body = await request.read_body() or b"{}"
-    parameters: Json
     try:
         if in_thread:
             # The decoder is written in C, and gives up the GIL only while it calls a hook that is written in Python.
@@ -247,4 +246,4 @@ async def _parse_body(request: Request, in_thread: bool) -> Json:
             parameters = json.loads(body)
     except (ValueError, RecursionError) as error:
         raise ShapeError(Problem.WRONG_TYPE, f"The request body is not valid JSON: {error}") from None
-    return parameters
+    return cast(Json, parameters)

@@ -322,7 +322,7 @@ class PageOperations(TableOperations):
         lag_ms = await read_lag_ms(self.hook, "Scan", page.request["TableName"], page.request)
         concurrency = 1
         while progress.shards_read < len(shards) and progress.last_item is None:
-            fields = page.query_fields | {"limit": progress.items_left, "bytes": progress.bytes_left}
+            fields: Json = page.query_fields | {"limit": progress.items_left, "bytes": progress.bytes_left}
             reads = []
             for shard in shards[progress.shards_read : progress.shards_read + concurrency]:
                 start = page.start if page.start and shard == start_shard else _START_OF_SHARD

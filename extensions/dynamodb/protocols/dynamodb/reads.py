@@ -151,7 +151,7 @@ def _build_batch_response(
     may_overflow = sum(answer.bytes for answer in answers) > BATCH_GET_BYTES_MAX
     meter = CapacityMeter(request)
     responses: dict[str, list[Json]] = {name: [] for name in requests_by_table}
-    unprocessed: Json = {}
+    unprocessed: dict[str, Json] = {}
     total_bytes = 0
     for position, (read, answer) in enumerate(zip(reads, answers, strict=True)):
         table_request = requests_by_table[read.table_name]

@@ -127,7 +127,8 @@ class MemcachedWorkload(RegisterWorkload):
         deadline = clock() + SOCKET_TIMEOUT_S
         while True:
             try:
-                return await self._call(self._client.gets, key)
+                item: tuple[bytes | None, bytes] = await self._call(self._client.gets, key)
+                return item
             except TenfoldError as error:
                 if clock() >= deadline:
                     raise TenfoldError(Code.UNREACHABLE, f"the item was not read: {error}") from None

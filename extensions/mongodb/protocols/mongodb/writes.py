@@ -156,7 +156,8 @@ async def update(command: Command) -> Document:
         change = entry.one_of("u", (dict, list), "an object or a pipeline")
         statements.append(_build_statement(command, entry, entry.mapping("q"), change, is_multi=entry.flag("multi")))
     outcomes = await _run_statements(command, statements)
-    reply = _write_reply(outcomes) | {"nModified": sum(outcome.modified for outcome in outcomes)}
+    reply = _write_reply(outcomes)
+    reply["nModified"] = sum(outcome.modified for outcome in outcomes)
     for index, outcome in enumerate(outcomes):
         if outcome.upserted:
             reply.setdefault("upserted", []).append({"index": index, **values.decode(outcome.upserted)})

@@ -189,8 +189,8 @@ def _text_for_queues(entry: Json) -> str:
         raise invalid_parameter("Message Structure - JSON message body failed to parse")
     if not isinstance(texts.get("default"), str):
         raise invalid_parameter("Message Structure - No default entry in JSON message body")
-    text = texts["sqs"] if isinstance(texts.get("sqs"), str) else texts["default"]
-    return text.encode(errors="replace").decode()  # JSON can escape half of a surrogate pair.
+    chosen: str = texts["sqs"] if isinstance(texts.get("sqs"), str) else texts["default"]
+    return chosen.encode(errors="replace").decode()  # JSON can escape half of a surrogate pair.
 
 
 def _check_fields(entry: Json) -> None:

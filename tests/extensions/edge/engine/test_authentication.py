@@ -68,6 +68,7 @@ async def test_a_password_is_accepted_until_it_changes():
 def token(key=SECRET, algorithm="HS256", kid=None, **claims):
     claims = {"sub": "ann", "exp": time() + 3600, "aud": "shop", "iss": "us", "realm": {"roles": ["buy"]}} | claims
     claims = {name: value for name, value in claims.items() if value is not None}
+    key = None if algorithm == "none" else jwt.Key.load(key, algorithm)
     return "Bearer " + jwt.encode(claims, key, algorithm, headers={"kid": kid} if kid else None)
 
 

@@ -188,7 +188,7 @@ async def test_a_jwk_is_used_as_its_optional_fields_allow(site):
     cases = {"any PS256": 200, "any RS512": 200, "any RS256": 401, "rs RS512": 200, "rs PS256": 401, "enc RS512": 401}
     for case, status in cases.items():
         kid, algorithm = case.split()
-        token = jwt.encode(claims, private, algorithm, headers={"kid": kid})
+        token = jwt.encode(claims, jwt.Key.load(private, algorithm), headers={"kid": kid})
         assert (await site.request(authorization=f"Bearer {token}"))[0] == status, case
     assert b"x-consumer: 42\r\n" in site.requests[-1]
 
@@ -198,5 +198,5 @@ async def test_every_key_of_a_set_without_ids_is_tried(site):
     keys = [jwt.algorithms.HMACAlgorithm.to_jwk(secret, as_dict=True) for secret in secrets[:2]]
     site.configure(policy={"guard": {"jwt": {"algorithms": ["HS256"], "jwks": {"keys": keys}}}})
     site.configure(route={"r": route("/", "guard")})
-    tokens = [jwt.encode({"exp": time() + 60}, secret) for secret in secrets]
+    tokens = [jwt.encode({"exp": time() + 60}, jwt.Key.load(secret, "HS256")) for secret in secrets]
     assert [(await site.request(authorization=f"Bearer {token}"))[0] for token in tokens] == [200, 200, 401]

@@ -138,7 +138,7 @@ def check(history: History, path: Path) -> CheckResult:
     )
     low_confidence_reasons = [*common.low_confidence_reasons, *_low_confidence_reasons(jobs_per_queue, len(holds))]
     result = JobsResult(  # `weak` is the stored name of the flag for low confidence.
-        **(msgspec.structs.asdict(common.result) | {"weak": bool(low_confidence_reasons)}),
+        **msgspec.structs.asdict(msgspec.structs.replace(common.result, weak=bool(low_confidence_reasons))),
         ran_twice=sum(times > 1 for times in runs.values()),
         holds=len(holds),
         overlaps=len(overlaps),
