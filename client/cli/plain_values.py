@@ -45,9 +45,9 @@ class PlainConverter:
 
     def coerce(self, value: Any, param: Any, ctx: Any) -> Any:
         """Return the converted value of a parameter. Raises BadParameter."""
-        is_repeatable = param.multiple or param.nargs == -1  # -1 means any number of arguments.
         if value is None:
-            return () if is_repeatable else None
+            return None
+        is_repeatable = param.multiple or param.nargs == -1  # -1 means any number of arguments.
         annotation, settings = param.type_descriptor.annotation, param.type_descriptor.parameter_info
         try:
             if not is_repeatable:
