@@ -65,12 +65,13 @@ LOOPS = [
     Row("async timeouts, handed to a task", is_complete, wrong_in="0.11.0"),
     Row("no generator, new tasks", is_complete),
 ]
+REFUSES_LATE_THREADS = (3, 12) <= sys.version_info < (3, 12, 3)
+"""These versions of Python start no thread once the main thread has ended, so a handler that needs one fails."""
 CALLBACKS = [
     Row("handler's thread", "finished\n", wrong_in="0.11.0"),
     Row("handler's timer", "finished\n", wrong_in="0.11.0"),
     Row("handler's executor", "finished\n"),
-    # Later versions of Python refuse to start a thread then, so the handler fails.
-    Row("handler's thread during the exit", "finished\n" if sys.version_info < (3, 12) else "", wrong_in="0.11.0"),
+    Row("handler's thread during the exit", "" if REFUSES_LATE_THREADS else "finished\n", wrong_in="0.11.0"),
     Row("SyncClient, handler's thread", "finished\n", wrong_in="0.11.0"),
     Row("SyncClient, async handler's thread", "finished\n", wrong_in="0.11.0"),
     Row("loader's thread", "finished\n", wrong_in="0.11.0"),
