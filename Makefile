@@ -111,9 +111,10 @@ test-extended-alone: $(READY) ## run the extended tests that need the whole mach
 test-all: test test-readme test-core-alone test-experiments test-long test-walkthroughs test-extended test-extended-alone ## run the tests that need no further environment
 
 OLDEST := build/ci/venv-$(OLDEST_PYTHON)
-test-oldest-python: ## run the quick tests on the oldest supported Python
+test-oldest-python: ## run the quick tests and the simulator's lessons on the oldest supported Python
 	@python=$$(.ci/programs python $(OLDEST_PYTHON)) && "$$python" .ci/install.py $(OLDEST)
 	@$(OLDEST)/bin/python -m pytest -n 3 $(QUICK)
+	@$(OLDEST)/bin/python -m pytest tests/chaos/selftest/sim/test_replay.py -k lesson
 
 COVERAGE := build/coverage/venv
 $(COVERAGE)/.ready: $(SETUP_INPUTS)

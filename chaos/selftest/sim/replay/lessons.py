@@ -12,7 +12,10 @@ SMALL_RUN = "--duration 6s --nodes 3 --shards 1 --clients 2"
 
 
 class Lesson(NamedTuple):
-    """`options` select a run that breaks the rule within seconds, and `violation` is how that run's report begins."""
+    """`options` select a run that breaks the rule within seconds, and `violation` is how that run's report begins.
+
+    A seed gives different runs on different versions of Python, so it must break the rule on each supported one.
+    """
 
     rule: str
     reason: str
@@ -32,7 +35,7 @@ LESSONS = MappingProxyType(
             "and no later comparison of logs can tell those apart.",
             hint="Step back from the violation to the vote that the replica granted, and watch its vote beside its "
             "term. It does not record the candidate that it has just supported.",
-            options=f"--seed 28 --faults isolate,kill-leader {SMALL_RUN}",
+            options=f"--seed 21 --faults isolate,kill-leader {SMALL_RUN}",
             violation="two votes",
         ),
         "commits-without-majority": Lesson(
@@ -52,7 +55,7 @@ LESSONS = MappingProxyType(
             "them, so this comparison denies a majority to any candidate that lacks one.",
             hint="Read the votes of the last election: a voter grants its vote although the candidate is behind. Then "
             "compare the new leader's log with the entries that the old leader had committed.",
-            options=f"--seed 29 --faults isolate,kill-leader {SMALL_RUN}",
+            options=f"--seed 40 --faults isolate,kill-leader {SMALL_RUN}",
             violation="incomplete leader",
         ),
     }
