@@ -27,6 +27,7 @@ CLIENTS = sorted(
     (REPOSITORY / "tests/extensions/whole_product/clients").glob("*.py"),
     key=lambda path: (path.stem not in SLOWEST_CLIENTS, path.stem),
 )
+KCAT = next(path for path in CLIENTS if path.stem == "kafka_kcat")
 PROGRAMS_AT_ONCE = 4
 """More would starve the nodes, whose elections would then fail the programs that do not retry."""
 ACROSS_HOSTS = Path(__file__).parent / "hosts/across_hosts.py"
@@ -139,6 +140,8 @@ def test_unchanged_clients_keep_working_after_a_kill_and_a_cut(cluster):
     with cluster.hosts[to_cut].machine.firewall(incoming="drop", outgoing="drop"):
         cluster.wait_until_healthy(without=to_cut)
         wait_for_postgres(cluster, standbys=1, nodes=[survivor], failed=to_cut)
+        # As with Kafka, a new client may try a listed broker that is cut off, and wait for its whole timeout.
+        run_programs(cluster, [KCAT], "wait_for_brokers(2)", variables)
         run_programs(cluster, CLIENTS, "after()", variables | {"FAILED_NODE": to_cut})
         run_across_hosts(cluster, "write_and_read(2)", [survivor, primary])
     cluster.wait_until_healthy()

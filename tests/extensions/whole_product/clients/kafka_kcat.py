@@ -2,6 +2,7 @@
 
 import os
 import subprocess
+import time
 
 SERVERS = os.environ["KAFKA_BOOTSTRAP_SERVERS"]
 SETTINGS = ("security.protocol", "sasl.mechanism", "sasl.username", "sasl.password", "ssl.ca.location")
@@ -31,6 +32,14 @@ def kcat(*args, stdin=""):
 def produce(values):
     lines = "".join(f"{value}:{value}\n" for value in values)
     kcat("-P", "-t", TOPIC, "-K:", "-X", "enable.idempotence=true", stdin=lines)
+
+
+def wait_for_brokers(count):
+    """Wait until Metadata lists this many brokers. It should drop one that has been silent for 9 s."""
+    deadline = time.monotonic() + 30
+    while (listed := kcat("-L", "-t", TOPIC).count("broker") - 1) != count:  # The heading has the word too.
+        assert time.monotonic() < deadline, f"Metadata still lists {listed} brokers"
+        time.sleep(0.2)
 
 
 def before():
