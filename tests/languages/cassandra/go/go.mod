@@ -1,6 +1,6 @@
 module cassandra
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/apache/cassandra-gocql-driver/v2 v2.1.2

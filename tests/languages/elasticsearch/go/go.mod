@@ -1,6 +1,6 @@
 module elasticsearch
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/elastic/go-elasticsearch/v9 v9.5.3

@@ -1,6 +1,6 @@
 module neo4j
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/neo4j/neo4j-go-driver/v6 v6.0.0
