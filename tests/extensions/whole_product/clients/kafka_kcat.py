@@ -39,7 +39,6 @@ def wait_for_brokers(count):
     deadline = time.monotonic() + 30
     while (listed := kcat("-L", "-t", TOPIC).count("broker") - 1) != count:  # The heading has the word too.
         assert time.monotonic() < deadline, f"Metadata still lists {listed} brokers"
-        time.sleep(0.2)
 
 
 def before():
