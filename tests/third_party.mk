@@ -111,7 +111,8 @@ test-java-go: $(READY) build-java-go ## run the quick starts of Java and Go clie
 test-real-servers: $(READY) build-real-servers ## compare Tenfold with real servers, most of them from Maven's jars; ONLY=kafka chooses a folder
 	@$(PYTEST) --stage real-servers $(LANGUAGE_FOLDERS)
 
-# Each gets its own environment, because Flink's dependencies conflict with Tenfold's.
+# Each gets its own environment, because Flink's dependencies conflict with Tenfold's. Flink has no build for Python 3.14.
+build/stream-processors/flink/.ready: override PYTHON = $$(.ci/programs python 3.13)
 build/stream-processors/%/.ready: examples/%/requirements.txt examples/%/pom.xml | java-tools
 	@echo "setup: the packages and the Kafka connector of examples/$*"
 	@$(PYTHON) -m venv --clear $(@D)
@@ -120,7 +121,7 @@ build/stream-processors/%/.ready: examples/%/requirements.txt examples/%/pom.xml
 	  -DoutputDirectory=$(CURDIR)/$(@D)/jars
 	@touch $@
 
-test-stream-processors: $(READY) $(patsubst %,build/stream-processors/%/.ready,spark flink) ## run the Spark and Flink examples across kills (needs Java 17, Maven and Python 3.11)
+test-stream-processors: $(READY) $(patsubst %,build/stream-processors/%/.ready,spark flink) ## run the Spark and Flink examples across kills (needs Java 25 and Maven)
 	@$(PYTEST) --stage stream-processors tests/stream_processors
 
 CONTAINER := $(CURDIR)/build/container
