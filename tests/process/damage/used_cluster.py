@@ -85,7 +85,8 @@ async def check_documents(cluster, last_round):
     """Check n2's own indexes, which an ordinary search would not use unless n2 led the shard."""
     async with client_of(cluster) as client:
         await client.search.refresh(",".join(INDEXES))
-        numbers = [int(folder.name) for folder in cluster.directory.glob("n1/search/*/*")]
+        # After the refresh, only the leader is certain to have its folders, and it can be any node.
+        numbers = sorted({int(folder.name) for folder in cluster.directory.glob("n*/search/*/*")})
         assert len(numbers) == len(INDEXES)
         for number in numbers:
             position = await client.search.ask(1, kind=SearchQuery.REFRESH, index=number, hands_on=True)
