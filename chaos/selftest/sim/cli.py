@@ -163,7 +163,7 @@ def run(
 ) -> int:
     """Simulate a cluster under faults, and check its invariants or your own workload file.
 
-    The simulation runs in one process and in simulated time. The same seed always gives the same run.
+    The simulation runs in one process and in simulated time. On one Python version, a seed repeats exactly.
 
     The workload of a core service is followed by its scenarios and generated sequences. The command prints the
     verdict, and the guarantees that are violated or undecided.
