@@ -11,6 +11,7 @@ format is rejected.
 from __future__ import annotations
 
 import shlex
+import sys
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from importlib import metadata
@@ -34,12 +35,13 @@ from tenfold.cluster.formats.counts import format_count
 from tenfold.cluster.renamed import standard_fault_name
 
 FORMAT = 1
+PYTHON_VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
 
 JsonObject = dict[str, Any]
 
 
 class ExpectedOutcome(msgspec.Struct, frozen=True):
-    """The outcome when the case was written. The same verdict with another hash means that the code has changed."""
+    """The outcome when the case was written. Another hash means that the code or the version of Python differs."""
 
     verdict: Verdict
     reason: str = ""
@@ -47,6 +49,8 @@ class ExpectedOutcome(msgspec.Struct, frozen=True):
     """A hash of everything that happened in the run. An exact replay has the same hash."""
     version: str = ""
     """The version of Tenfold that wrote the case. Releases up to 0.8.0 did not record it."""
+    python: str = ""
+    """The version of Python that ran the case, such as "3.14". Releases up to 0.11.0 did not record it."""
 
 
 class Case(msgspec.Struct, frozen=True):
@@ -92,7 +96,7 @@ def check_bug_name(bug: str) -> None:
 def expected_from(result: SeedResult) -> ExpectedOutcome:
     """Return a result as the expected outcome of a case. Only the first line of its first failure reason is kept."""
     reason = result.reasons[0].splitlines()[0] if result.reasons else ""
-    return ExpectedOutcome(result.verdict, reason, result.trace_hash, metadata.version("tenfold"))
+    return ExpectedOutcome(result.verdict, reason, result.trace_hash, metadata.version("tenfold"), PYTHON_VERSION)
 
 
 class _CaseFile(msgspec.Struct, forbid_unknown_fields=True):

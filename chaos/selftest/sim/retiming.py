@@ -1,8 +1,8 @@
-"""Finds the failure of a case that another version of Tenfold wrote.
+"""Finds the failure of a case that was written with another version of Tenfold or of Python.
 
-A seed repeats a run only with the same code. In another version a request takes a little more or less time, so a fault
-may miss the moment that it needs. The case would then pass although its bug is still there. A *retiming* is the same
-case with all scheduled faults slightly later.
+A seed repeats a run only with the same code, which includes asyncio. In another version a request takes a little more
+or less time, so a fault may miss the moment that it needs. The case would then pass although its bug is still there.
+A *retiming* is the same case with all scheduled faults slightly later.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from importlib import metadata
 from msgspec.structs import replace
 
 from tenfold.chaos.base.verdicts import Verdict
-from tenfold.chaos.selftest.sim.case import Case
+from tenfold.chaos.selftest.sim.case import PYTHON_VERSION, Case
 from tenfold.chaos.selftest.sim.run import SeedResult
 
 DELAYS_MS = (1, 2, 3, 5, 8, 13, 21, 34, 55, 89, 144, 233)
@@ -25,7 +25,8 @@ def needs_retiming(case: Case) -> bool:
     expected = case.expected
     if expected is None or not case.options.schedule:
         return False
-    return expected.verdict != Verdict.OK and expected.version != metadata.version("tenfold")
+    has_same_versions = expected.version == metadata.version("tenfold") and expected.python == PYTHON_VERSION
+    return expected.verdict != Verdict.OK and not has_same_versions
 
 
 def retime(case: Case, simulate: Callable[[Case], SeedResult], note: Callable[[str], None]) -> Case:
@@ -33,7 +34,10 @@ def retime(case: Case, simulate: Callable[[Case], SeedResult], note: Callable[[s
     assert case.expected is not None and case.options.schedule is not None
     if simulate(case).verdict != Verdict.OK:
         return case
-    note(f"the case passes, but another version wrote it; trying {len(DELAYS_MS)} other timings of its faults")
+    note(
+        "the case passes, but it is from another version of Tenfold or of Python; "
+        f"trying {len(DELAYS_MS)} other timings of its faults"
+    )
     for delay_ms in DELAYS_MS:
         schedule = tuple(fault._replace(at_s=fault.at_s + delay_ms / 1000) for fault in case.options.schedule)
         retimed = replace(case, options=replace(case.options, schedule=schedule))

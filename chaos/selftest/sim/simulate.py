@@ -17,10 +17,11 @@ def simulate(path: str | Path, runs: int = 60) -> None:
         def test_no_seat_is_sold_twice():
             simulate(Path(__file__).with_name("seats.py"))
 
-    The result is the same on every machine. The file runs in another process, which inherits the environment and
-    `sys.path`. What the search has covered is printed to stderr, and a failing case is saved under `build/sim`. Since
-    pytest hides the output of a test that passes, a RuntimeWarning reports clients that all waited for each other's
-    locks or keys, and modules that they had to share. It is never raised, even if warnings are errors.
+    The result is the same on every machine with the same version of Python. The file runs in another process, which
+    inherits the environment and `sys.path`. What the search has covered is printed to stderr, and a failing case is
+    saved under `build/sim`. Since pytest hides the output of a test that passes, a RuntimeWarning reports clients that
+    all waited for each other's locks or keys, and modules that they had to share. It is never raised, even if warnings
+    are errors.
 
     Raises AssertionError with the story of the failure unless the verdict is `ok`, and InvalidArgument if the file
     cannot be loaded.

@@ -295,7 +295,7 @@ def _print_deviation(expected: ExpectedOutcome, result: SeedResult) -> None:
     if expected.verdict != result.verdict:
         note(f"  the case expects {expected.verdict}: {expected.reason}")
     elif expected.trace_hash != result.trace_hash:
-        note("  the verdict is as expected, but the trace differs: the code has changed since the case was written")
+        note("  the verdict is as expected, but the trace differs: the code or the version of Python has changed")
 
 
 def _split_lines(texts: list[str]) -> list[str]:

@@ -1,6 +1,7 @@
 """A case of another version is tried with other timings before it passes."""
 
 import pytest
+from msgspec.structs import replace
 
 from tenfold.chaos.selftest.sim.case import Case, ExpectedOutcome, expected_from
 from tenfold.chaos.selftest.sim.faults.toolkit import Fault
@@ -19,6 +20,12 @@ def test_only_a_failure_of_another_version_is_retimed():
     assert needs_retiming(OLD_CASE)
     assert not needs_retiming(Case(OPTIONS, expected=expected_from(result("violation"))))
     assert not needs_retiming(Case(OPTIONS))
+
+
+@pytest.mark.parametrize("other", [{"version": "0.11.0"}, {"python": "3.10"}], ids=["tenfold", "python"])
+def test_another_version_of_either_tenfold_or_python_is_enough(other):
+    expected = replace(expected_from(result("violation")), **other)
+    assert needs_retiming(Case(OPTIONS, expected=expected))
 
 
 @pytest.mark.parametrize(("fails_from_s", "replayed_at_s"), [(4.0, 4.0), (4.02, 4.021), (9.0, 4.0)])

@@ -120,7 +120,7 @@ def test_another_verdict_or_kind_is_not_the_same_failure_even_in_the_same_words(
 
     smallest = Shrinker(Case(Options(seed=1, schedule=kills(4))), lambda message: None, 100, run).run()
     assert len(smallest.options.schedule or ()) == 4
-    assert smallest.expected == ExpectedOutcome("violation", "two votes", "", __version__)
+    assert smallest.expected == ExpectedOutcome("violation", "two votes", "", __version__, cases.PYTHON_VERSION)
 
 
 def test_a_good_run_has_nothing_to_shrink_and_tries_are_bounded():
