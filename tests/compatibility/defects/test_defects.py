@@ -41,7 +41,9 @@ if sys.argv[1] == "setup":
         AttributeDefinitions=[{"AttributeName": "id", "AttributeType": "S"}],
         BillingMode="PAY_PER_REQUEST",
     )
-    boto3.resource("sqs").create_queue(QueueName="jobs").purge()
+    queue = boto3.resource("sqs").create_queue(QueueName="jobs")
+    while messages := queue.receive_messages():  # Like SQS, moto allows only one PurgeQueue a minute.
+        messages[0].delete()
     sys.exit()
 table, queue = boto3.resource("dynamodb").Table("views"), boto3.resource("sqs").get_queue_by_name(QueueName="jobs")
 if sys.argv[1] == "run":
