@@ -3,7 +3,10 @@
 import asyncio
 import json
 import os
+import signal
 import sys
+
+PROGRAM_SECONDS_MAX = 120
 
 
 async def run_python(cluster, folder, *arguments):
@@ -14,8 +17,12 @@ async def run_python(cluster, folder, *arguments):
         env=os.environ | cluster.env(),
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.STDOUT,
+        start_new_session=True,
     )
+    # The program's children also hold the pipe, so the whole group has to end before its output can be shown.
+    timer = asyncio.get_running_loop().call_later(PROGRAM_SECONDS_MAX, os.killpg, process.pid, signal.SIGKILL)
     output = (await process.communicate())[0].decode()
+    timer.cancel()
     assert process.returncode == 0, output
     return output
 

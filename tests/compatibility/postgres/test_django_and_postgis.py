@@ -9,8 +9,11 @@ from tests.compatibility.postgres.processes import kill_primary, run_python, run
 pytestmark = pytest.mark.compatibility
 
 SETTINGS = """
-import os
+import multiprocessing, os
 from psycopg.conninfo import conninfo_to_dict
+
+# With `forkserver`, the default of Python 3.14, the parallel runner of Django 5.2 hangs on any database.
+multiprocessing.set_start_method("spawn", force=True)
 
 url = conninfo_to_dict(os.environ["DATABASE_URL"])
 database = {name.upper(): url.get(name, "") for name in ("host", "port", "user", "password")}
