@@ -24,7 +24,7 @@ test-compatibility: export REPORTED_REDIS_SERVER := $(CONDA_TOOLS)/bin/redis-ser
 test-compatibility: export QUIX_PYTHON := $(CURDIR)/$(COMPATIBILITY)/quix/bin/python
 test-compatibility: node-tools postgis $(CONDA_TOOLS)/.ready $(COMPATIBILITY)/quix/.ready ## run the quick starts of third-party libraries and tools across a node kill (needs npm and micromamba)
 	@$(MAKE) VENV=$(COMPATIBILITY)/venv $(COMPATIBILITY)/venv/.ready
-	@for version in 3.9 3.11 3.13; do .ci/programs python $$version >/dev/null; done
+	@for version in 3.9 3.11 3.14; do .ci/programs python $$version >/dev/null; done
 	@echo "setup: the libraries of tests/compatibility"
 	@$(COMPATIBILITY)/venv/bin/pip --disable-pip-version-check install --quiet $(addprefix -r ,$(wildcard tests/compatibility/*/requirements.txt))
 	@npm install --silent --no-package-lock --install-links --prefix $(COMPATIBILITY) $(addprefix ./,$(dir $(wildcard tests/compatibility/*/package.json)))

@@ -14,7 +14,7 @@ from tests.process.command import REPOSITORY
 pytestmark = pytest.mark.compatibility
 
 OLDEST = ("3.9", "pytest==7.0.0", "redis==4.6.0", "testcontainers==3.7.1", "moto==4.2.14", "pyyaml")
-NEWEST = ("3.13", "pytest", "redis", "testcontainers", "moto[ssm]", "psycopg[binary]", "gevent", "flask")
+NEWEST = ("3.14", "pytest", "redis", "testcontainers", "moto[ssm]", "psycopg[binary]", "gevent", "flask")
 DJANGO = (*NEWEST, "django", "pytest-django")
 
 APP = """import redis
