@@ -71,11 +71,22 @@ def test_generated_writes(sessions, seed):
     compare_script(sessions, generate.graph(), [generate.write()], {})
 
 
+def match_texts(session, pattern):
+    parameters = {"texts": generated.REGEX_TEXTS, "pattern": pattern}
+    return run(session, "RETURN [t IN $texts WHERE t =~ $pattern] AS r", parameters)
+
+
+def with_boundaries_of_java_17(pattern):
+    """Ask for the word boundaries that Tenfold has. From Java 19 on, they cover only ASCII without the flag `U`."""
+    return re.sub(r"\\[bB]", r"(?U:\g<0>)", pattern)
+
+
 @pytest.mark.filterwarnings("ignore:Possible set intersection")
 def test_regular_expressions(sessions):
+    our_session, real_session = sessions
     for pattern in generated.regular_expressions():
-        parameters = {"texts": generated.REGEX_TEXTS, "pattern": pattern}
-        ours, real = (run(session, "RETURN [t IN $texts WHERE t =~ $pattern] AS r", parameters) for session in sessions)
+        ours = match_texts(our_session, pattern)
+        real = match_texts(real_session, with_boundaries_of_java_17(pattern))
         if real.error and not ours.error:  # A pattern that Java rejects is read as Python's.
             assert ours.rows == (describe([[text for text in generated.REGEX_TEXTS if re.fullmatch(pattern, text)]]),)
         else:
