@@ -382,6 +382,16 @@ class SimLoop(asyncio.BaseEventLoop):
     def _write_to_self(self) -> None:
         """Do nothing: there is no other thread that could need to wake the loop."""
 
+    def call_exception_handler(self, context: dict[str, Any]) -> None:
+        """Report an error that no task has handled, unless it is only the cancellation of a shielded future.
+
+        Since Python 3.14, `asyncio.shield` reports the exception of a future that has outlived its caller. It passes
+        over a cancelled future, but not a cancelled `gather`, which stores the CancelledError as its exception.
+        """
+        is_cancellation = isinstance(context.get("exception"), asyncio.CancelledError)
+        if not (is_cancellation and context["message"].endswith("in shielded future")):
+            super().call_exception_handler(context)
+
     def _record_problem(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         error = context.get("exception")
         self.problems.append(f"{context['message']}: {error!r}" if error is not None else context["message"])

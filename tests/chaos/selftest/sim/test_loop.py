@@ -1,6 +1,7 @@
 """The virtual-time event loop: deterministic ordering, and each process's clock, pauses and death."""
 
 import asyncio
+import gc
 from contextvars import ContextVar
 
 import pytest
@@ -112,3 +113,39 @@ def test_each_task_has_its_own_context_variables():
         return *await loop.start(process, write_and_start_readers(), "writer"), await loop.start(process, read(), "")
 
     assert run(loop, work()) == ("set", "unset", "unset")
+
+
+async def abandon_shielded_gather(future):
+    gathered = asyncio.gather(future)
+    asyncio.shield(gathered).cancel()
+    await asyncio.sleep(1)
+    return gathered
+
+
+def test_the_cancellation_of_a_shielded_gather_is_no_problem():
+    loop = SimLoop(1)
+
+    async def work():
+        gathered = await abandon_shielded_gather(loop.create_future())
+        gathered.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await gathered
+        await asyncio.sleep(1)
+
+    run(loop, work())
+    assert loop.problems == []
+
+
+def test_an_error_of_a_shielded_gather_that_nobody_awaits_is_a_problem():
+    loop = SimLoop(1)
+
+    async def work():
+        future = loop.create_future()
+        await abandon_shielded_gather(future)
+        future.set_exception(ValueError("unhandled"))
+        await asyncio.sleep(1)
+
+    run(loop, work())
+    gc.collect()  # Before Python 3.14, asyncio reports the error only when it frees the future.
+    (problem,) = loop.problems
+    assert "ValueError('unhandled')" in problem
