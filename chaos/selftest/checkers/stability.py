@@ -13,7 +13,7 @@ unless it failed because its target had long been unable to reach a majority, an
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from enum import StrEnum
 
 from tenfold.chaos.base.report.clock import shown_s
@@ -84,9 +84,9 @@ def check_stability(history: History, health: NodeHealth) -> tuple[Assessment, l
             campaigns[event.shard, event.term].append(event)
     violations = []
     doubts = []
-    occasions = 0
+    returns: list[bool] = []
     for leadership in (event for event in history.cluster_events if event.f == LED):
-        occasions += _count_returns(health, leadership)
+        returns += _find_returns(health, leadership)
         last_moments = Interval(leadership.time - HEALTHY_TIMEOUTS * health.unit_ns, leadership.time)
         majorities = _majorities_with_leader(health, leadership, last_moments)
         successors = campaigns[leadership.shard, leadership.term + 1]
@@ -98,6 +98,9 @@ def check_stability(history: History, health: NodeHealth) -> tuple[Assessment, l
             violations.append(_witness(leadership, successors[0]))
         else:
             doubts.append(f"{leadership.node} was deposed, but the host starved the nodes; run it on a quieter host")
+    occasions = sum(returns)
+    if returns and not occasions:
+        doubts.append("a follower returned only while the host starved the nodes; run it on a quieter host")
     if doubts and not violations:
         return STABLE._replace(advice=doubts[0]).assess(0, ""), []
     return STABLE.assess(occasions, describe_returns(occasions), violations), violations
@@ -107,17 +110,15 @@ def _majorities_with_leader(health: NodeHealth, leadership: Event, interval: Int
     return [group for group in health.healthy_majorities(leadership.voters or (), interval) if leadership.node in group]
 
 
-def _count_returns(health: NodeHealth, leadership: Event) -> int:
-    """Count the followers whose fault ended during a leadership, while the leader was healthy and running."""
+def _find_returns(health: NodeHealth, leadership: Event) -> Iterator[bool]:
+    """For each follower whose fault ended under a healthy leader, yield whether the leader's majority was running."""
     followers = {voter for voters in leadership.voters or () for voter in voters} - {leadership.node}
-    returns = 0
     for period in health.periods:
         has_returned = period.step.effects & (Effect.TAKES_DOWN | Effect.STOPS_CLEANLY) and period.target in followers
         if has_returned and (leadership.occurred_ns or 0) < period.end_ns < leadership.time:
             moment = Interval(period.end_ns - HEALTHY_TIMEOUTS * health.unit_ns, period.end_ns)
-            majorities = _majorities_with_leader(health, leadership, moment)
-            returns += any(health.were_mostly_running(majority, moment) for majority in majorities)
-    return returns
+            if majorities := _majorities_with_leader(health, leadership, moment):
+                yield any(health.were_mostly_running(majority, moment) for majority in majorities)
 
 
 def _is_excused(health: NodeHealth, campaign: Event, leadership: Event) -> bool:

@@ -164,6 +164,25 @@ def test_stability(case):
 
 
 @pytest.mark.parametrize(
+    ("case", "cause"),
+    [
+        ("a follower returns to a starved leader", "a follower returned only while the host starved the nodes"),
+        ("a starved leader", "n1 was deposed, but the host starved the nodes"),
+        ("no follower fails", "add --faults flapping"),
+        ("the leader itself returns", "add --faults flapping"),
+    ],
+)
+def test_stability_says_why_it_was_not_exercised(case, cause):
+    assert cause in assess("cluster-stable", STABILITY[case][1:]).evidence
+
+
+def test_one_return_to_a_running_leader_exercises_stability():
+    later = fault("kill", "n2", 30, 35)
+    row = assess("cluster-stable", [CUT, starved("n1", 5, 15), later, led(40, "ok")])
+    assert (row.result, row.occasions) == ("held", 1)
+
+
+@pytest.mark.parametrize(
     ("voters", "pre_votes", "cause"),
     [
         ("a", {}, Cause.PRE_VOTE),
