@@ -32,10 +32,12 @@ class Threads:
         """
         future = asyncio.get_running_loop().run_in_executor(self._threads, _guarded, work, *args)
         try:
-            return await asyncio.shield(future)
+            if not future.done():
+                await asyncio.wait([future])  # Since Python 3.14, `shield` would log an error after a cancellation.
         except asyncio.CancelledError:
             await asyncio.gather(future, return_exceptions=True)
             raise
+        return future.result()
 
 
 def _guarded(work: Callable[..., T], *args: Any) -> T:

@@ -10,7 +10,7 @@ from tenfold.chaos.nemesis.failover import Moment
 from tenfold.chaos.selftest.scenarios.scenario import NoOccasion, OnFailover, Violated
 from tenfold.chaos.selftest.scenarios.trial import Trial
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
-from tenfold.client.core.tasks import cancel_and_wait
+from tenfold.client.core.tasks import await_shielded, cancel_and_wait
 from tenfold.cluster.errors import TenfoldError
 
 POLL_S = 0.1
@@ -140,7 +140,7 @@ async def check_waits_for_syncs(trial: Trial, writers: Mapping[str, Write]) -> N
         writes[noun] = pending = asyncio.ensure_future(write(name))
         with suppress(TimeoutError):
             async with asyncio.timeout(delay_s):
-                await asyncio.shield(pending)
+                await await_shielded(pending)
         waited_s = trial.now_s() - sent_at
         if not trial.sync_delay_s:
             raise NoOccasion("the syncs did not stay slow for long enough")

@@ -26,6 +26,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Protocol
 
+from tenfold.client.core.tasks import await_shielded
 from tenfold.client.dump import Record
 from tenfold.cluster.errors import TenfoldError
 from tenfold.extensions.explorer.gating.branch_point import CannotBranch, DataCheckpoint
@@ -105,7 +106,7 @@ class Front:
             http = HttpRequest(call, point, next(self._numbers), call.servers[0])
             sending = asyncio.create_task(self._send(http))
             try:
-                await asyncio.wait_for(asyncio.shield(sending), TURN_S_MAX)
+                await asyncio.wait_for(await_shielded(sending), TURN_S_MAX)
             except TimeoutError:
                 pass
             except asyncio.CancelledError:
