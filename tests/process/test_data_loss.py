@@ -42,9 +42,11 @@ def run_chaos(folder, options):
 
 @pytest.mark.alone
 def test_power_cuts_of_all_nodes_a_majority_and_one_node_lose_nothing(tmp_path):
-    exit_code, result, page = run_chaos(tmp_path, "--faults power --rounds 3 --require kv-durable,cluster")
+    """`cluster-stable` must not be violated, but is not required: one stall of the host hides its only occasion."""
+    required = "kv-durable,cluster-available,cluster-recovers,replicas-agree"
+    exit_code, result, page = run_chaos(tmp_path, f"--faults power --rounds 3 --require {required}")
     assert result["situations"]["torn_tails"] and result["situations"]["restarts_from_state"]
-    assert (exit_code, result["acknowledged_lost"], result["acknowledged_unverified"]) == (0, 0, 0)
+    assert (exit_code, result["acknowledged_lost"], result["acknowledged_unverified"]) == (0, 0, 0), result
     assert "3 power cuts" in page and "power n1, n2, n3" in page
 
 

@@ -8,7 +8,7 @@ from tenfold.chaos.nemesis.catalog import step_named
 from tenfold.chaos.selftest.checkers.node_health import find_majorities
 from tenfold.chaos.selftest.checkers.stability import Cause, cause_of
 from tenfold.chaos.selftest.history import CLUSTER, NEMESIS, Event, History, make_header
-from tenfold.chaos.selftest.verdict import check_history, has_only_failed_to_recover
+from tenfold.chaos.selftest.verdict import check_history, has_only_failed_to_recover, unmet_requirements
 from tenfold.proto.gen.explain_pb2 import Campaign
 
 VOTERS = [["n1", "n2", "n3"]]
@@ -174,6 +174,16 @@ def test_stability(case):
 )
 def test_stability_says_why_it_was_not_exercised(case, cause):
     assert cause in assess("cluster-stable", STABILITY[case][1:]).evidence
+
+
+@pytest.mark.parametrize(
+    ("case", "violations", "is_unmet"), [("a follower returns to a starved leader", 0, True), ("no pre-vote", 1, False)]
+)
+def test_a_run_that_does_not_require_stability_fails_only_if_it_is_violated(case, violations, is_unmet):
+    check = check_events(STABILITY[case][1:])
+    assert sum("was deposed" in violation for violation in check.violations) == violations
+    assert not unmet_requirements(check.guarantees, [])
+    assert bool(unmet_requirements(check.guarantees, ["cluster-stable"])) == is_unmet
 
 
 def test_one_return_to_a_running_leader_exercises_stability():
