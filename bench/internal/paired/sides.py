@@ -133,6 +133,14 @@ class MotoServer(ServerGroup):
     def __init__(self) -> None:
         super().__init__("moto")
 
+    @staticmethod
+    async def is_installed() -> bool:
+        """Return whether the program runs. pyenv also puts those of inactive Pythons on the PATH, where they fail."""
+        if not shutil.which("moto_server"):
+            return False
+        process = await asyncio.create_subprocess_exec("moto_server", "--help", stdout=DEVNULL, stderr=DEVNULL)
+        return await process.wait() == 0
+
     async def _start_servers(self) -> None:
         (port,) = free_ports(1)
         self.addresses = [f"{HOST}:{port}"]
@@ -197,7 +205,7 @@ class PairedRun:
                     variables = LocalCluster.at(directory).env()
                     measure = partial(side.probe, "boto3", self._seconds, variables=variables, suffix=f"-{nodes}")
                     turns.append(Turn(side.name, measure))
-            if shutil.which("moto_server"):
+            if await MotoServer.is_installed():
                 moto = await stack.enter_async_context(MotoServer())
                 variables = dict(MOTO_VARIABLES, AWS_ENDPOINT_URL=f"http://{moto.addresses[0]}")
                 turns.append(Turn("moto", partial(PEER_CLIENT_SIDE.probe, "boto3", self._seconds, variables=variables)))
