@@ -8,6 +8,7 @@ import pytest
 
 from tenfold.chaos.selftest.sim.runtime.clock import HostClock
 from tenfold.chaos.selftest.sim.runtime.loop import LoopStuckError, Process, SimLoop, run
+from tests.waiting import advance_time
 
 
 def order_of(seed):
@@ -118,7 +119,7 @@ def test_each_task_has_its_own_context_variables():
 async def abandon_shielded_gather(future):
     gathered = asyncio.gather(future)
     asyncio.shield(gathered).cancel()
-    await asyncio.sleep(1)
+    await advance_time(1)
     return gathered
 
 
@@ -130,7 +131,7 @@ def test_the_cancellation_of_a_shielded_gather_is_no_problem():
         gathered.cancel()
         with pytest.raises(asyncio.CancelledError):
             await gathered
-        await asyncio.sleep(1)
+        await advance_time(1)
 
     run(loop, work())
     assert loop.problems == []
@@ -143,7 +144,7 @@ def test_an_error_of_a_shielded_gather_that_nobody_awaits_is_a_problem():
         future = loop.create_future()
         await abandon_shielded_gather(future)
         future.set_exception(ValueError("unhandled"))
-        await asyncio.sleep(1)
+        await advance_time(1)
 
     run(loop, work())
     gc.collect()  # Before Python 3.14, asyncio reports the error only when it frees the future.
