@@ -63,6 +63,20 @@ def test_a_lost_reply_shows_a_blind_retry_on_real_processes(tmp_path, fixed):
     assert ("topped up twice" in json.dumps(result)) != fixed
 
 
+@pytest.mark.extended
+@pytest.mark.alone
+def test_a_loss_of_replies_that_outlasts_the_run_ends_with_its_call(tmp_path):
+    write_workload(
+        tmp_path, "\nasync def step(client, history):\n    assert await client.kv.increment('n', deadline_s=9)"
+    )
+    arguments = ("--workload", "design.py", "--faults", "lost-reply:client", "--duration", "6s", *SMALL_CLUSTER)
+    result = run_json(tmp_path, "chaos", "run", *arguments, code=0)
+    _, *events = map(json.loads, (tmp_path / result["history"]).read_text().splitlines())
+    (call_end,) = (event for event in events if (event["f"], event["type"]) == ("request", "info"))
+    (fault_end,) = (event for event in events if (event["f"], event["type"]) == ("lost-reply-client", "ok"))
+    assert fault_end["client"] == call_end["client"] and fault_end["time"] >= call_end["time"]
+
+
 def test_a_fault_of_clients_needs_a_workload_file(tmp_path):
     for command in ("sim", "chaos"):
         done = tenfold(command, "run", "--faults", "pause:client", cwd=tmp_path)

@@ -63,7 +63,7 @@ class ClientProcesses(WorkerPool):
         self._listeners: dict[Worker, asyncio.Task[None]] = {}
         self._ready: dict[Worker, asyncio.Event] = {}
         self._on_point: Callable[[Point], None] | None = None
-        self._losing_replies: Worker | None = None
+        self._losing_replies: dict[Worker, tuple[Aim, Point]] = {}
         self._replies_restored = asyncio.Event()
 
     async def open(self) -> None:
@@ -133,15 +133,15 @@ class ClientProcesses(WorkerPool):
             elif last_line == FAILED:
                 self._fail()
             elif last_line == RESTORED:
-                self._replies_restored.set()
+                self._end_loss_of_replies(worker)
             elif last_line != DONE:
                 if self._on_point is not None:
                     self._on_point(msgspec.json.decode(line, type=Point))
                 worker.send_line(GO)
         code = await worker.process.wait()
         self._ready[worker].set()
-        if worker is self._losing_replies:
-            self._replies_restored.set()
+        if worker in self._losing_replies:
+            self._end_loss_of_replies(worker)
         if last_line != DONE and not worker.was_killed:
             note = f"{self._path.name}: the process that ran `{'step' if client else role}` exited with code {code}"
             self.recorder.record(PROGRAM, "fail", "error", note=note, client=client)
@@ -169,11 +169,11 @@ class ClientProcesses(WorkerPool):
         if hit is None and (self.stopping.is_set() or fault not in (ClientFault.KILL, ClientFault.PAUSE)):
             return
         point, undo = hit or (fallback, self._hit(aim, fallback))
+        if fault is ClientFault.LOST_REPLY:
+            await self._replies_restored.wait()
+            return
         try:
-            if fault is ClientFault.LOST_REPLY:
-                await self._replies_restored.wait()
-            else:
-                await self.wait_for_stop(aim.duration_s(point))
+            await self.wait_for_stop(aim.duration_s(point))
         finally:
             undo()
             aim.record_end(self.recorder, point)
@@ -208,11 +208,17 @@ class ClientProcesses(WorkerPool):
             worker.signal(SIGKILL)
             return lambda: None
         if aim.fault is ClientFault.LOST_REPLY:
-            self._losing_replies = worker
+            self._losing_replies[worker] = (aim, point)
             self._replies_restored.clear()
             worker.send_line(LOSE_REPLY)
             return lambda: None
         return worker.pause() if aim.fault is ClientFault.PAUSE else worker.partition("off")
+
+    def _end_loss_of_replies(self, worker: Worker) -> None:
+        """Record the fault's end. It lasts as long as its call, which may be past the workload's stop."""
+        aim, point = self._losing_replies.pop(worker)
+        aim.record_end(self.recorder, point)
+        self._replies_restored.set()
 
     async def _restart(self, client: int) -> None:
         killed = self.workers[client - 1]
