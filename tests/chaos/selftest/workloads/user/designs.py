@@ -82,12 +82,15 @@ import uuid
 
 from tenfold import UnknownOutcome
 
+async def top_up(client, key, is_retry=False):
+    try:
+        await (client.kv.put(key, "1") if FIXED and is_retry else client.kv.increment(key, deadline_s=2))
+    except UnknownOutcome:
+        await top_up(client, key, is_retry=True)
+
 async def step(client, history):
     key = uuid.uuid4().hex
-    try:
-        await client.kv.increment(key, deadline_s=2)
-    except UnknownOutcome:
-        await (client.kv.put(key, "1") if FIXED else client.kv.increment(key))
+    await top_up(client, key)
     assert (await client.kv.get(key)).value == b"1", "topped up twice"
 """
 
