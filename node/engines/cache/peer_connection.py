@@ -3,6 +3,10 @@
 All commands that arrive together are answered with one array of encoded replies. A reply that is not ready yet is
 deferred: the array holds an empty string as its placeholder. Both ends number the deferred replies from 0, and each is
 sent later as `[number, ..., reply]`. `sharding/link.py` is the sending end and describes the whole protocol.
+
+A link carries the commands of all the other node's clients. Once slow ones have overdrawn an iteration of the event
+loop, the rest wait for the node's time slices, as on a client's own connection. The link always gets the time of one
+slice first, so that a few busy connections cannot starve all those clients.
 """
 
 from __future__ import annotations
@@ -19,6 +23,7 @@ from tenfold.node.engines.cache.reply import Context, PendingReply, Reply
 from tenfold.node.engines.cache.sharding.link import SET_CONTEXT
 from tenfold.node.engines.cache.sharding.memcached_reads import READ, answer_read
 from tenfold.node.engines.cache.wire import END_OF_INPUT, PAUSE, pack_in_pieces, write_pieces
+from tenfold.node.replication.slices import CHARGED_S_MIN, SLICE_S
 
 LOCK_TOKENS_MAX = 1000
 """The locks of this many recent tokens are released when the link breaks. Older locks expire by themselves.
@@ -52,28 +57,46 @@ class PeerConnection(asyncio.Protocol):
         self._unsent: list[bytes] = []
         self._flush_scheduled = False
         self._placeholder_timer: asyncio.TimerHandle | None = None
+        self._awaits_turn = False
+        """Whether input is only buffered, until `_continue_in_turn` runs."""
+        self._is_lost = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
 
     def data_received(self, data: bytes) -> None:
-        """Execute the commands that are complete, and answer them in one array."""
+        """Execute the commands that are complete, and answer them in one array. Stop early if they take too long."""
         self._reader.feed(data)
+        if self._awaits_turn:
+            return
         self._engine.executor.begin_turn()
         router = self._engine.router
+        env = self._engine.env
         replies: list[Reply] = []
-        while True:
+        started_at = charged_until = env.monotonic()
+        while not self._awaits_turn:
             unserved = router.serve_pipeline(self._context, self._reader.gets, replies, forwarded=True)
             if unserved is END_OF_INPUT:
                 break
-            if unserved is PAUSE:  # Continue with the buffered commands in the next iteration of the event loop.
-                asyncio.get_running_loop().call_soon(self.data_received, b"")
-                break
-            self._serve_on_slow_path(unserved, replies)
+            if unserved is not PAUSE:
+                self._serve_on_slow_path(unserved, replies)
+            if (work_s := env.monotonic() - charged_until) > CHARGED_S_MIN:
+                charged_until += work_s
+                env.slices.charge(work_s)
+            if unserved is PAUSE or (env.slices.is_overdrawn and charged_until - started_at >= SLICE_S):
+                self._awaits_turn = True
+                env.spawn(self._continue_in_turn())
         if replies and not self._transport.is_closing():
             self._answer(replies)
         while len(self._lock_tokens) > LOCK_TOKENS_MAX:  # Forget the oldest tokens.
             del self._lock_tokens[next(iter(self._lock_tokens))]
+
+    async def _continue_in_turn(self) -> None:
+        """Execute the buffered commands once the node's other work has run."""
+        await self._engine.env.slices.turn()
+        self._awaits_turn = False
+        self.data_received(b"")
+        self._release_locks_if_ended()
 
     def _serve_on_slow_path(self, args: list[bytes], replies: list[Reply]) -> None:
         """Start a command that the router's fast path has handed back, and append its reply if it has one."""
@@ -102,8 +125,13 @@ class PeerConnection(asyncio.Protocol):
             self._placeholder_timer = asyncio.get_running_loop().call_later(PLACEHOLDER_DELAY_S, self._flush)
 
     def connection_lost(self, error: Exception | None) -> None:
-        """Release the locks that the other node holds, since it may have died."""
-        self._engine.executor.release_abandoned_locks(self._lock_tokens.keys() - {b""})
+        self._is_lost = True
+        self._release_locks_if_ended()
+
+    def _release_locks_if_ended(self) -> None:
+        """Release the locks of the other node, which may have died, but only after the commands that it has sent."""
+        if self._is_lost and not self._awaits_turn:
+            self._engine.executor.release_abandoned_locks(self._lock_tokens.keys() - {b""})
 
     def _reply_or_defer(self, pending: PendingReply) -> bytes:
         """Return a reply that has arrived. Otherwise arrange to send it later, and return the empty placeholder."""
