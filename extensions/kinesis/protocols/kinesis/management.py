@@ -9,6 +9,7 @@ entries to the request: `Region`, and `Invocation`, the id that an SDK repeats i
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import replace
@@ -34,6 +35,7 @@ from tenfold.extensions.kinesis.protocols.kinesis.tokens import NextToken, Strea
 from tenfold.node.engines.features import FEATURE_CLOSED_PARTITIONS
 from tenfold.node.engines.stream.catalog import settings_lock_name
 from tenfold.node.faults.hook import RequestHook
+from tenfold.node.replication.slices import TimeSlices
 from tenfold.proto.gen.stream_pb2 import StreamConfig, StreamSettings
 
 ON_DEMAND_SHARDS = 4
@@ -46,11 +48,19 @@ NO_ACCOUNT_LIMIT = 1_000_000
 
 
 class StreamOperations(JsonService):
-    """The operations on streams and their tags. `all_support` returns whether every node has a feature."""
+    """The operations on streams and their tags. `all_support` returns whether every node has a feature.
+
+    `slices` are the node's time slices, in which records are decoded.
+    """
 
     def __init__(
-        self, client: Client, hook: RequestHook | None = None, all_support: Callable[[str], bool] = lambda feature: True
+        self,
+        client: Client,
+        hook: RequestHook | None = None,
+        all_support: Callable[[str], bool] = lambda feature: True,
+        slices: TimeSlices | None = None,
     ) -> None:
+        self._slices = slices or TimeSlices(lambda: asyncio.get_running_loop().time())
         self._all_support = all_support
         self._client = client
         self.hook = hook or RequestHook("kinesis")

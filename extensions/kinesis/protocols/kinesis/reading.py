@@ -9,13 +9,13 @@ Reads are linearizable, and see only committed records, like a Kafka consumer wi
 
 from __future__ import annotations
 
-import asyncio
 import base64
 
 from tenfold.client.stream import Stream as StreamClient
 from tenfold.client.stream.reader import READ_BYTES
 from tenfold.client.stream.topics import BEYOND_END
-from tenfold.cluster.formats.record_batches import UNCOMPRESSED, Record, read_header, split, unpack
+from tenfold.cluster.formats.record_batches import Record, read_header, select_from_records, split
+from tenfold.cluster.pieces import Pieces
 from tenfold.extensions.aws.protocols.aws.operations import Json
 from tenfold.extensions.aws.protocols.aws.shapes import TIMESTAMP_S_MAX
 from tenfold.extensions.kinesis.protocols.kinesis.errors import KinesisError, invalid_argument
@@ -30,6 +30,7 @@ from tenfold.extensions.kinesis.protocols.kinesis.streams import (
 from tenfold.extensions.kinesis.protocols.kinesis.tokens import ShardIterator
 from tenfold.node.engines.gaps import Gaps
 from tenfold.node.engines.stream.partition_gaps import gaps_of
+from tenfold.node.replication.slices import TimeSlices
 from tenfold.proto.gen.stream_pb2 import StreamAnswer, StreamQuery
 
 RESPONSE_BYTES = 4 * 1024 * 1024
@@ -38,8 +39,8 @@ READS_MAX = 8
 """Limits the reads for one response. More may be needed to get past aborted transactions."""
 READ_BYTES_PER_RECORD = 4096
 """A request for few records reads less than a whole page at a time."""
-INLINE_DECODE_BYTES_MAX = 32 * 1024
-"""A larger or compressed page is decoded in a thread, so that the node's other work continues."""
+PIECE_RECORDS = 500
+"""How many records are added to a response without a break."""
 
 
 async def create_iterator(client: StreamClient, stream: Stream, request: Json, now_ms: int) -> ShardIterator:
@@ -119,7 +120,7 @@ class ShardReader:
         """Whether the response takes no more records: it has reached a limit, or the next batch is damaged."""
         return len(self._records) >= self._limit or self._record_bytes >= RESPONSE_BYTES or self._is_at_damaged_batch
 
-    async def read(self, client: StreamClient, now_ms: int) -> Json:
+    async def read(self, client: StreamClient, slices: TimeSlices, now_ms: int) -> Json:
         """Return the response. An iterator whose records have expired continues at the oldest remaining one.
 
         It reads at most `READS_MAX` pages, and stops earlier when the response is full or no committed record is
@@ -129,10 +130,7 @@ class ShardReader:
         query.bytes_max = min(READ_BYTES, max(self._limit, 1) * READ_BYTES_PER_RECORD)
         answer = await self._read_first_page(client, query)
         for reads_left in reversed(range(READS_MAX)):
-            if _is_quick_to_decode(answer.data):
-                self.add_page(answer)
-            else:
-                await asyncio.to_thread(self.add_page, answer)
+            await slices.run(self._add_page(answer))  # The threads of a burst would keep the GIL from the event loop.
             if self._is_full or self._offset >= answer.stable or not reads_left:
                 break
             query.bytes_max = READ_BYTES
@@ -181,27 +179,31 @@ class ShardReader:
             "MillisBehindLatest": 0 if is_caught_up else max(age_ms, 1),
         }
 
-    def add_page(self, answer: StreamAnswer) -> None:
+    def _add_page(self, answer: StreamAnswer) -> Pieces[None]:
         """Take records from the result of a read until the response is full, and advance the offset past them."""
         for batch in split(answer.data):
-            for record in self._unpack(batch):
+            records = yield from self._unpack(batch)
+            for count, record in enumerate(records, start=1):
                 if self._is_full:
                     return
                 if record.offset >= self._offset:
                     self._add_record(record)
+                if count % PIECE_RECORDS == 0:
+                    yield
             if self._is_at_damaged_batch:
                 return
+            yield
         # `next` also skips the batches that the page omits, and `start` skips the records that have expired.
         self._offset = max(self._offset, answer.next, answer.start)
 
-    def _unpack(self, batch: bytes) -> list[Record]:
+    def _unpack(self, batch: bytes) -> Pieces[list[Record]]:
         """Return the records of a batch. Nodes store a Kafka client's batch without decoding it, so it may be damaged.
 
         A damaged batch raises KinesisError if the response has no records yet. Otherwise it ends the response and gives
         no records, and the next request gets the error.
         """
         try:
-            return unpack(batch)
+            return (yield from select_from_records(batch, lambda record: record))
         except ValueError as error:
             if not self._records:
                 raise self._damaged_batch_error(batch, error) from None
@@ -232,9 +234,3 @@ class ShardReader:
                 "PartitionKey": key.decode(errors="backslashreplace"),
             }
         )
-
-
-def _is_quick_to_decode(page: bytes) -> bool:
-    """Return whether a page of record batches is small and uncompressed, so that it needs no thread."""
-    is_small = len(page) <= INLINE_DECODE_BYTES_MAX
-    return is_small and all(read_header(batch).codec == UNCOMPRESSED for batch in split(page))

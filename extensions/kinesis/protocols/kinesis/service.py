@@ -64,7 +64,8 @@ QUOTED_OPERATION_CHARS = 100
 
 def open_service(endpoints: Endpoints, client: Client) -> KinesisService:
     """Return the handler of Kinesis requests. The shared AWS endpoint calls this."""
-    return KinesisService(client, endpoints.hook("kinesis"), endpoints.node.peers.all_support)
+    node = endpoints.node
+    return KinesisService(client, endpoints.hook("kinesis"), node.peers.all_support, node.ports.slices)
 
 
 class KinesisService(StreamOperations):
@@ -190,9 +191,9 @@ class KinesisService(StreamOperations):
         _stop_dry_run(request)
         await self._expired_iterators.check(request["ShardIterator"])
         reader = ShardReader(stream, iterator, request.get("Limit", GET_RECORDS_MAX))
-        page = await reader.read(self._client.stream, _now_ms())
+        page = await reader.read(self._client.stream, self._slices, _now_ms())
         if (size := await shortened_size(len(page["Records"]))) < len(page["Records"]):
-            return await ShardReader(stream, iterator, size).read(self._client.stream, _now_ms())
+            return await ShardReader(stream, iterator, size).read(self._client.stream, self._slices, _now_ms())
         return page
 
 

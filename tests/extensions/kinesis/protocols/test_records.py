@@ -4,6 +4,7 @@ import asyncio
 import base64
 import re
 import time
+from collections import Counter
 from functools import partial
 
 import pytest
@@ -14,7 +15,9 @@ from tenfold.cluster.formats.record_batches import GZIP, HEADER, LZ4, SNAPPY, ZS
 from tenfold.extensions.kafka.protocols.kafka import batches
 from tenfold.extensions.kafka.protocols.kafka.messages import ApiKey
 from tenfold.extensions.kinesis.protocols.kinesis import service
+from tenfold.extensions.kinesis.protocols.kinesis.reading import PIECE_RECORDS, ShardReader
 from tenfold.extensions.kinesis.protocols.kinesis.shapes import RECORD_BYTES_MAX
+from tenfold.node.replication.slices import SLICE_S, TimeSlices
 from tests.extensions.kafka.protocols.kafka_world import batch
 from tests.extensions.kinesis.protocols.kinesis_world import FIRST_SHARD, Kinesis, kinesis_world, record
 from tests.node.cluster_world import ClusterWorld
@@ -128,6 +131,25 @@ async def test_a_position_that_is_foreign_expired_or_of_a_deleted_stream_is_refu
         assert "ResourceNotFoundException" in await kinesis.refusal("GetRecords", ShardIterator=iterator)
         monkeypatch.setattr(service, "ITERATOR_LIFETIME_MS", -1)
         assert "ExpiredIteratorException" in await kinesis.refusal("GetRecords", ShardIterator=iterator)
+
+
+@pytest.mark.parametrize(("batch_count", "batch_records"), [(1, 3 * PIECE_RECORDS), (6, PIECE_RECORDS // 2)])
+async def test_a_large_response_is_built_in_several_iterations_of_the_loop(monkeypatch, batch_count, batch_records):
+    added_by_iteration = Counter()
+    add_record = ShardReader._add_record
+
+    def count_and_add(reader, record):
+        added_by_iteration[asyncio.get_running_loop().steps] += 1
+        add_record(reader, record)
+
+    monkeypatch.setattr(ShardReader, "_add_record", count_and_add)
+    async with kinesis_world() as (kinesis, kafka):
+        slices = TimeSlices(lambda: added_by_iteration.total() * SLICE_S)
+        kinesis.service = service.KinesisService(kafka.client, slices=slices)
+        for _ in range(batch_count):
+            await kafka.produce("in", batch(*range(batch_records)))
+        assert len(await kinesis.read(await kinesis.iterator("in"))) == batch_count * batch_records
+    assert max(added_by_iteration.values()) <= PIECE_RECORDS
 
 
 async def test_records_of_kafka_are_readable_whatever_their_keys_headers_times_and_compression():
