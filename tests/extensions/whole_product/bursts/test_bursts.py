@@ -6,6 +6,7 @@ import subprocess
 import sys
 import time
 from contextlib import AsyncExitStack, ExitStack
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ import pytest
 from tenfold import Client, LocalCluster, SyncLocalCluster
 from tenfold.cluster.faults.targets import PROTOCOL_NAMES
 from tests.extensions.whole_product.bursts.rows import ROWS, Site
+from tests.waiting import until
 
 READS = 300
 CORE_SERVICES = "kv", "lock", "queue", "stream", "blob", "cache"
@@ -68,6 +70,7 @@ async def read_at_once(connect, count):
 
 async def harm_of_a_burst(cluster, bystander, connect):
     """Return the leases that a burst has cost, and the shards in which it has caused an election."""
+    await cluster.wait_for_preferred_leaders()  # Their return after an earlier election would begin a new term too.
     await bystander(str(time.monotonic_ns()))
     terms = await terms_of(cluster)
     try:
@@ -91,3 +94,45 @@ async def test_a_burst_costs_no_lease_and_no_leader(cluster, bystander, name):
             # The host's other programs can stall a node too, but hardly during two bursts in a row.
             if harm := await harm_of_a_burst(cluster, bystander, connect):
                 assert await harm_of_a_burst(cluster, bystander, connect) == [], f"after {harm}"
+
+
+async def depose_a_leader(cluster):
+    """Pause the leader of shard 1 until another node leads it."""
+    leader = (await cluster.wait_for_preferred_leaders())[1]
+
+    async def is_replaced():
+        return (await cluster.leaders()).get(1) not in (None, "", leader)
+
+    await cluster.pause(leader)
+    try:
+        await until(is_replaced)
+    finally:
+        await cluster.resume(leader)
+
+
+def burst_during(action):
+    """Return a `connect` whose reads send nothing, and end when one call of `action` has."""
+    start = cache(lambda: asyncio.ensure_future(action()))
+
+    async def read():
+        await start()
+        return ANSWER_SIZE_MIN
+
+    async def connect(stack):
+        return read
+
+    return connect
+
+
+@pytest.mark.extended
+@pytest.mark.alone
+async def test_an_election_during_a_burst_is_its_harm(cluster, bystander):
+    burst = burst_during(lambda: depose_a_leader(cluster))
+    assert "an election in shard 1" in await harm_of_a_burst(cluster, bystander, burst)
+
+
+@pytest.mark.extended
+@pytest.mark.alone
+async def test_the_return_of_leadership_after_an_earlier_election_is_no_harm(cluster, bystander):
+    await depose_a_leader(cluster)
+    assert await harm_of_a_burst(cluster, bystander, burst_during(cluster.wait_for_preferred_leaders)) == []
