@@ -1,6 +1,7 @@
 """An AWS endpoint on loopback."""
 
 import socket
+import time
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
@@ -11,6 +12,7 @@ from tenfold.node.access.table import CredentialTable
 from tenfold.node.engines.reset.background import ResetTasks
 from tenfold.node.engines.reset.write_barrier import WriteBarrier
 from tenfold.node.faults.hook import RequestHook
+from tenfold.node.replication.slices import TimeSlices
 
 SECRET = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"
 
@@ -19,7 +21,11 @@ SECRET = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"
 async def running_endpoint(secret, hook=RequestHook, services=("s3", "sqs", "dynamodb"), barrier=None, **settings):
     listener = socket.create_server(("127.0.0.1", 0))
     endpoints = SimpleNamespace(
-        node=SimpleNamespace(access=CredentialTable(), peers=SimpleNamespace(all_support=lambda feature: True)),
+        node=SimpleNamespace(
+            access=CredentialTable(),
+            peers=SimpleNamespace(all_support=lambda feature: True),
+            ports=SimpleNamespace(slices=TimeSlices(time.monotonic)),
+        ),
         client=AsyncMock(return_value=AsyncMock(**{"queue.query": Mock()})),
         settings=ProtocolSettings(list(services), secret, **settings),
         hook=hook,
