@@ -36,6 +36,8 @@ T = TypeVar("T")
 
 UNEXPLAINED_ENDINGS_MAX = 5
 """After this many unexplained endings with no item processed between them, the program is taken to repeat itself."""
+ORPHAN_CHECK_S = 1.0
+"""How often waiting threads look for the item of a thread that has ended. Python has no event for that."""
 
 _STOPPED_EARLY = (
     "cannot tell whether its last item was processed, because an iterator over it stopped early, as `islice` and "
@@ -241,6 +243,7 @@ class Deliveries(AsyncGenerator[T, None]):
     """
 
     _lanes: tuple[_Lane[T], ...] = ()  # Other threads read this, so it is replaced instead of changed.
+    _orphan_check: asyncio.TimerHandle | None = None  # It is due while one of several lanes has a request.
 
     def __init__(
         self,
@@ -297,11 +300,32 @@ class Deliveries(AsyncGenerator[T, None]):
         """Return the next item of `loop`, or of this object itself, to a thread."""
         lane = self._claim(worker, may_divide=self._lane_per_thread)
         lane.requests += 1
+        if self._orphan_check is None and len(self._lanes) > 1:
+            self._schedule_orphan_check()
         try:
             async with lane.request_turn:
                 return await lane.next_for(loop)
         finally:
             lane.requests -= 1
+            if self._orphan_check is not None and not any(other.requests for other in self._lanes):
+                self._orphan_check.cancel()  # It would keep this object, and so its items, after the program's loops.
+                self._orphan_check = None
+
+    def _schedule_orphan_check(self) -> None:
+        """Release the items of ended threads from now on, because a waiting request may get nothing else."""
+
+        def check() -> None:
+            self._release_orphans([lane for lane in self._lanes if not lane.worker.may_be_resumed])
+            self._schedule_orphan_check()
+
+        self._orphan_check = asyncio.get_running_loop().call_later(ORPHAN_CHECK_S, check)
+
+    def _release_orphans(self, lanes: list[_Lane[T]]) -> None:
+        """Release the items of those lanes whose workers have ended."""
+        if orphans := [lane for lane in lanes if lane.has_item and lane.worker.has_ended]:
+            self._endings.note(Ending.UNEXPLAINED)
+            for lane in orphans:
+                lane.release()
 
     def _claim(self, worker: Worker, *, may_divide: bool) -> _Lane[T]:
         """Return the lane that serves `worker`. Raises InvalidArgument if it would need a new one and may not."""
@@ -319,10 +343,7 @@ class Deliveries(AsyncGenerator[T, None]):
         """Return a lane of a consumer whose workers have overlapped. None of those continues another's work."""
         # An item that a `for` statement took from a shared generator stays with that statement, which may have failed.
         resumed = [lane for lane in self._lanes if lane.worker.statement is None and worker.resumes(lane.worker)]
-        if orphans := [lane for lane in self._lanes if lane.has_item and lane.worker.has_ended and lane not in resumed]:
-            self._endings.note(Ending.UNEXPLAINED)
-            for lane in orphans:
-                lane.release()
+        self._release_orphans([lane for lane in self._lanes if lane not in resumed])
         own = resumed or [lane for lane in self._lanes if lane.worker.runner is worker.runner]
         free = [lane for lane in self._lanes if lane.is_free]
         # A lane that has gone idle says nothing about the items that other lanes have released since.

@@ -92,6 +92,11 @@ class Worker:
         is_same_generator = any(own is other for own in self._generators for other in earlier._generators)
         return is_same_generator and not earlier._is_still_looping()
 
+    @property
+    def may_be_resumed(self) -> bool:
+        """Whether the request came through a generator, so that another worker could continue its loop."""
+        return bool(self._generators)
+
     def _is_still_looping(self) -> bool:
         if self.statement is None or not isinstance(self.runner, threading.Thread):
             return False

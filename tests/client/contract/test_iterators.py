@@ -1,13 +1,14 @@
 """An iterator never skips an item and never ends silently. A consumer counts only what its loop has processed."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from itertools import count
 
 import pytest
 
 from tenfold import Code, NotFound, TenfoldError
 from tenfold.client import blob
+from tenfold.client.core.workers import Worker
 from tests.client.contract.programs import END
 from tests.client.contract.rows import Items
 from tests.client.contract.table import SERVICES, filled_name, rows
@@ -77,6 +78,21 @@ async def test_after_a_disturbance_at_any_moment_it_continues_or_raises(world, r
         await program.close()
         if row.consumes and not is_complete:
             assert {*reading.values, *await remaining_values(world, row, reading.name, ARRIVAL_S)} == {*row.expected}
+
+
+@rows(Items, lambda row: row.method == "queue.consume")
+async def test_a_waiting_thread_gets_the_message_of_one_that_ends_meanwhile(world, row):
+    messages = aiter(world.admin.queue.consume(await filled_name(world, row)))
+    holder = asyncio.create_task(
+        asyncio.Event().wait()
+    )  # It stands for a thread, which virtual time cannot leave idle.
+    held = await messages.next_for_thread(Worker(holder))
+    waiting = asyncio.create_task(messages.next_for_thread(Worker(asyncio.current_task())))
+    await world.advance_time(ARRIVAL_S)
+    assert not waiting.done()  # The queue is FIFO, and the holder may still be processing its message.
+    holder.cancel()
+    async with asyncio.timeout(ARRIVAL_S), aclosing(messages):
+        assert (await waiting).body == held.body
 
 
 @rows(Items, lambda row: row.is_endless)
