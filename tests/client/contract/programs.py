@@ -39,6 +39,7 @@ class LockstepLoop(VirtualLoop):
         self._from_threads = deque()
         self._is_stopped = False
         self._earlier_threads = set(threading.enumerate())
+        self._program_threads = {}
         self._threads = ReusedThreads()
         self._threads.shutdown()  # Each call then has its own thread, so no thread is idle.
 
@@ -64,15 +65,19 @@ class LockstepLoop(VirtualLoop):
 
     def _wait_for_threads(self):
         give_up_at = time.monotonic() + THREAD_TIMEOUT_S
-        while threads := [
-            thread
-            for thread in threading.enumerate()
-            if thread not in self._earlier_threads and thread.name == "tenfold-callback"
-        ]:
+        while threads := self._live_threads():
             if sum(not call.done() for call in self.blocking_calls.copy()) >= len(threads):
                 return
             assert time.monotonic() < give_up_at, "a thread waits for something other than the client"
             threads[-1].join(THREAD_POLL_S)
+
+    def _live_threads(self):
+        """Return the program's threads. An exiting one is unlisted before it ends, but a consumer counts it as busy."""
+        for thread in threading.enumerate():
+            if thread not in self._earlier_threads and thread.name == "tenfold-callback":
+                self._program_threads[thread] = None
+        self._program_threads = dict.fromkeys(thread for thread in self._program_threads if thread.is_alive())
+        return list(self._program_threads)
 
 
 class Observed(Coroutine):
