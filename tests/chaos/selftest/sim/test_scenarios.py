@@ -10,6 +10,7 @@ from tenfold.chaos.selftest.bugs.catalogue import CATALOGUE
 from tenfold.chaos.selftest.bugs.patch import inject_bug
 from tenfold.chaos.selftest.scenarios.trial import Trial
 from tenfold.chaos.selftest.service import CORE_SERVICES, scenarios_of, transparency_of
+from tenfold.chaos.selftest.services.cache import probes as cache_probes
 from tenfold.chaos.selftest.sim import case as cases
 from tenfold.chaos.selftest.sim.faults.staged import failovers_for
 from tenfold.chaos.selftest.sim.faults.target import SimulatedTarget
@@ -20,6 +21,8 @@ from tenfold.cluster.faults.handles import Handle
 from tests.chaos.selftest.sim.seeds import describe
 
 SMALL = "--duration", "5s", "--nodes", "3", "--shards", "1", "--clients", "2"
+SEEDS_MAX = 5
+"""A command is in flight at the right moment in only about four seeds of five."""
 
 
 def scenarios(service, **options):
@@ -27,13 +30,35 @@ def scenarios(service, **options):
     return Options(1, 3.0, 3, 2, schedule=(), workload=service, **staged)
 
 
+def unexercised_scenarios(service, run=run_seed):
+    """Run seeds until each scenario has held in one, and return those that never have. No seed may fail."""
+    names = {row.name for row in scenarios_of([service])}
+    for seed in range(1, SEEDS_MAX + 1):
+        result = run(replace(scenarios(service), seed=seed))
+        assert result.verdict == "ok", describe(result)
+        names -= {row.name for row in result.guarantees if row.result == "held"}
+        if not names:
+            break
+    return names
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("service", CORE_SERVICES)
 def test_staged_failovers_exercise_every_scenario(service):
-    result = run_seed(scenarios(service))
-    rows = {row.name: row for row in result.guarantees}
-    assert result.verdict == "ok", describe(result)
-    assert [rows[name] for name in {row.name for row in scenarios_of([service])} if rows[name].result != "held"] == []
+    assert unexercised_scenarios(service) == set()
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(("last_seed_missed", "expected"), [(1, set()), (SEEDS_MAX, {"cache-applied-once"})])
+def test_a_scenario_may_miss_its_occasion_in_one_seed_but_not_in_all(monkeypatch, last_seed_missed, expected):
+    was_repeated = cache_probes.was_repeated
+
+    def run_with_misses(options):
+        is_missed = options.seed <= last_seed_missed
+        monkeypatch.setattr(cache_probes, "was_repeated", lambda *times: not is_missed and was_repeated(*times))
+        return run_seed(options)
+
+    assert unexercised_scenarios("cache", run_with_misses) == expected
 
 
 @pytest.mark.long
