@@ -427,9 +427,9 @@ class Dispatcher:
             return f"-{WRONG_NODE}\r\n".encode()
         if self._engine.links.peer_streams is not None or not hmac.compare_digest(secret, self._engine.env.secret):
             return b"-WRONGPASS\r\n"
-        peer = PeerConnection(self._engine, self._stream.reader)
+        peer = PeerConnection(self._engine, self._stream.hand_over())
         peer.connection_made(self._stream.transport)
         connection.clients.connections.pop(connection.id, None)
         self._stream.transport.set_protocol(peer)
-        peer.data_received(self._stream.stop_parsing())  # Handles what arrived together with the greeting.
+        peer.data_received(b"")  # Handles what arrived together with the greeting.
         return None

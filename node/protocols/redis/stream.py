@@ -145,9 +145,19 @@ class RespStream(asyncio.Protocol):
         self.ended = True
         self.transport.close()
 
-    def stop_parsing(self) -> bytes:
-        """Ignore the input that `reader` has not received yet, even if it is invalid. Return the framer's part."""
-        return self._framer.stop()
+    def stop_parsing(self) -> None:
+        """Ignore the input that `reader` has not received yet, even if it is invalid."""
+        self._framer.stop()
+
+    def hand_over(self) -> Reader:
+        """Return a parser with all input behind the current command, for another protocol. None of it runs here."""
+        reader, self.reader = self.reader, Reader()
+        reader.feed(b"".join((self._framer.stop(), *self._unparsed)))
+        if self._unparsed_bytes > REQUEST_BYTES_MAX:
+            self.transport.resume_reading()
+        self._unparsed.clear()
+        self._unparsed_bytes = 0
+        return reader
 
     @property
     def buffered_bytes(self) -> int:
