@@ -150,10 +150,13 @@ class RespStream(asyncio.Protocol):
         self._framer.stop()
 
     def hand_over(self) -> Reader:
-        """Return a parser with all input behind the current command, for another protocol. None of it runs here."""
+        """Give up the connection to another protocol, and return a parser with all input after the current command.
+
+        This stream gets an empty parser, because it would otherwise run what the other protocol leaves for later.
+        """
         reader, self.reader = self.reader, Reader()
         reader.feed(b"".join((self._framer.stop(), *self._unparsed)))
-        if self._unparsed_bytes > REQUEST_BYTES_MAX:
+        if self._unparsed_bytes > REQUEST_BYTES_MAX:  # `data_received` has then paused reading.
             self.transport.resume_reading()
         self._unparsed.clear()
         self._unparsed_bytes = 0

@@ -22,7 +22,7 @@ from tests.chaos.selftest.sim.seeds import describe
 
 SMALL = "--duration", "5s", "--nodes", "3", "--shards", "1", "--clients", "2"
 SEEDS_MAX = 5
-"""A command is in flight at the right moment in only about four seeds of five."""
+"""`cache-applied-once` needs a command in flight when the leader fails, which about one seed in five lacks."""
 
 
 def scenarios(service, **options):

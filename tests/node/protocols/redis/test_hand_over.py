@@ -14,25 +14,28 @@ from tests.node.protocols.redis.redis_world import World
 from tests.node.protocols.redis.streams import environment, stream_to
 from tests.waiting import TIMEOUT_S, until
 
-DB = 2
+LINK_DB = 2
+"""The database that the link names for its commands. A client starts in database 0."""
 
 
 async def test_a_link_that_pauses_in_its_first_commands_runs_the_rest_in_their_own_database():
     async with asyncio.timeout(TIMEOUT_S), World() as world:
         leader = world.leader(1).config.node
-        named, default = world.client(leader, db=DB), world.client(leader, db=0)
-        await named.setrange("large", UNSENT_BYTES_MAX - 1, "x")
+        in_link_db, in_db_0 = world.client(leader, db=LINK_DB), world.client(leader, db=0)
+        await in_link_db.setrange("large", UNSENT_BYTES_MAX - 1, "x")
         engine = world.engines[leader]
         reader, writer = await asyncio.open_connection("127.0.0.1", world.port(leader))
-        greeting = [b"PEER", engine.env.secret], [SET_CONTEXT, Context(db=DB).encode()]
+        greeting = [b"PEER", engine.env.secret], [SET_CONTEXT, Context(db=LINK_DB).encode()]
         writer.write(b"".join(map(pack, [*greeting, [b"GET", b"large"], [b"INCR", b"count"]])))
         answers, replies = Reader(), []
         while len(replies) < 2:
-            answers.feed(await reader.read(UNSENT_BYTES_MAX))
+            data = await reader.read(UNSENT_BYTES_MAX)
+            assert data, "the node has closed the link"
+            answers.feed(data)
             for answer in iter(answers.gets, False):
                 replies += answer if isinstance(answer, list) else [answer]
         writer.close()
-        assert (await named.get("count"), await default.get("count")) == (b"1", None)
+        assert (await in_link_db.get("count"), await in_db_0.get("count")) == (b"1", None)
         assert replies[1] == b":1\r\n"
 
 
