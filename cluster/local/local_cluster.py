@@ -37,7 +37,7 @@ from tenfold.cluster.local.node_client import NodeClient
 from tenfold.cluster.local.rolling import Report, Restarted, RollingRestart
 from tenfold.cluster.local.snapshot import Snapshot, discard_snapshot, restore_snapshot, take_snapshot
 from tenfold.cluster.local.sql_superuser import choose_sql_superuser, warn_about_bypassed_policies
-from tenfold.cluster.local.startup import stopping_on_overload, wait_until_connected
+from tenfold.cluster.local.startup import stopping_on_overload, wait_until_usable
 from tenfold.cluster.local.temporary_directory import delete_after_exit
 from tenfold.cluster.protocols import Login, ProtocolSettings, parse_service_names, update_settings
 from tenfold.cluster.proxy_exceptions import proxy_exceptions
@@ -290,14 +290,14 @@ class LocalCluster(MemberOperations, ClusterHandle):
     async def up(self, timeout_s: float = READY_TIMEOUT_S) -> list[str]:
         """Create the cluster if necessary, start the nodes that are down, and wait until every shard has a leader.
 
-        Returns the names of the nodes that were started. If a node fails to start, its error is raised and the other
-        nodes keep running. Raises DeadlineExceeded if a shard has no leader after `timeout_s` seconds. If the nodes
-        overload the host by then, they are stopped, and Unavailable says so.
+        Returns the names of the nodes that were started, once they also serve the protocols that had clients before. If
+        a node fails to start, its error is raised and the other nodes keep running. Raises DeadlineExceeded if a shard
+        has no leader after `timeout_s` seconds. If the nodes overload the host by then, they are stopped, and
+        Unavailable says so.
         """
         async with stopping_on_overload(self, self.launcher):
             started = await self.start()
-            await self.wait_ready(timeout_s)
-            await wait_until_connected(self, started)
+            await wait_until_usable(self, started, timeout_s)
         if self._leaders is not None:  # An existing cluster may prefer another zone.
             await self.set_leaders(self._leaders, wait=False)
             self._leaders = None  # A later `set_leaders` survives the next `up`.

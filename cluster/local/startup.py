@@ -1,10 +1,10 @@
-"""The last steps of a cluster's start: wait for its links, or stop nodes that overload their host."""
+"""The last steps of a cluster's start: wait for its links and protocols, or stop nodes that overload their host."""
 
 from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import AsyncIterator, Collection
+from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import asynccontextmanager, suppress
 
 import psutil
@@ -16,6 +16,9 @@ from tenfold.cluster.scale import is_large
 
 OVERLOADED_STOP_GRACE_S = 2.0
 CONNECT_PATIENCE_S = 5.0
+ANSWER_PATIENCE_S = 5.0
+"""A node that imports protocols on a busy host answers slowly."""
+PROTOCOLS_POLL_S = 0.1
 SAMPLES = 20
 SAMPLE_GAP_S = 0.025
 BUSY_SHARE_MIN = 0.75
@@ -47,7 +50,35 @@ async def stopping_on_overload(cluster: ClusterHandle, launcher: Launcher) -> As
         ) from None
 
 
-async def wait_until_connected(cluster: ClusterHandle, started: Collection[str]) -> None:
+async def wait_until_usable(
+    cluster: ClusterHandle,
+    started: Collection[str],
+    timeout_s: float,
+    progress: Callable[[int, int], None] | None = None,
+) -> dict[int, str]:
+    """Wait as `wait_ready` does, and then for the links and protocols of the `started` nodes. Return the leaders."""
+    deadline_s = asyncio.get_running_loop().time() + timeout_s
+    leaders = await cluster.wait_ready(timeout_s, progress)
+    await _wait_until_connected(cluster, started)
+    await _wait_for_protocols(cluster, started, deadline_s)
+    return leaders
+
+
+async def _wait_for_protocols(cluster: ClusterHandle, started: Collection[str], deadline_s: float) -> None:
+    """Wait until the nodes have started the protocols that were in use, but not beyond the loop's time `deadline_s`.
+
+    A node imports all of them before it serves any, which on a busy host takes longer than some clients wait for their
+    first reply. The deadline is no failure, because a protocol accepts the waiting connections once it has started.
+    """
+    now = asyncio.get_running_loop().time
+    while started and now() < deadline_s:
+        statuses = await cluster.status(ANSWER_PATIENCE_S)
+        if not any(status.node in started and status.reply and status.reply.starting for status in statuses):
+            return
+        await asyncio.sleep(max(PROTOCOLS_POLL_S, ready_poll_s(len(statuses), cluster.settings.shards)))
+
+
+async def _wait_until_connected(cluster: ClusterHandle, started: Collection[str]) -> None:
     """After the start of a whole large cluster, wait until its nodes have connected, or make no more progress.
 
     They pace their connections, and refuse some requests until they know the release of every peer.

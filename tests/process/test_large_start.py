@@ -40,7 +40,7 @@ async def test_a_failed_start_stops_its_nodes_only_if_they_overload_the_host(ove
     async def describe_overload(processes):
         return overload
 
-    async def wait_ready(timeout_s):
+    async def wait_ready(timeout_s, progress):
         raise await cluster._not_ready_error(range(1, 31), timeout_s)
 
     cluster = LocalCluster(nodes=1, shards=1, dir=tmp_path / "cluster", protocols=[])

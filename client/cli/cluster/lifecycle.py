@@ -10,7 +10,7 @@ Slow modules are imported inside the functions that need them, so that every com
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager
 from pathlib import Path
 from shlex import quote
@@ -256,18 +256,17 @@ async def _start_nodes(cluster: LocalCluster) -> list[str]:
 async def _wait_until_usable(
     cluster: LocalCluster, started: list[str], timeout_s: float, leaders_zone: str | None, *, is_new: bool
 ) -> dict[int, str]:
-    """Wait until every shard has a leader and the nodes have connected, and return the leaders by shard.
+    """Wait until the cluster can serve its clients, and return the leaders by shard.
 
     This also gives an existing cluster its leaders' zone.
     """
-    from tenfold.cluster.local.startup import wait_until_connected
+    from tenfold.cluster.local.startup import wait_until_usable
 
-    leaders = await _wait_for_leaders(cluster, timeout_s)
-    await wait_until_connected(cluster, started)
+    leaders = await wait_until_usable(cluster, started, timeout_s, _leader_progress())
     if is_new or leaders_zone is None:
         return leaders
     await cluster.set_leaders(leaders_zone, wait=False)
-    return await _wait_for_leaders(cluster, timeout_s)
+    return await cluster.wait_ready(timeout_s, _leader_progress())
 
 
 def _print_started(cluster: LocalCluster, started: list[str], leaders: dict[int, str], output: Output) -> None:
@@ -331,8 +330,8 @@ def _check_settings_unchanged(
         raise invalid(name, f"the cluster in {cluster.layout.root} has {option} {stored_value}; omit {option}{advice}")
 
 
-async def _wait_for_leaders(cluster: LocalCluster, timeout_s: float) -> dict[int, str]:
-    """Wait until every shard has a leader, and return the leaders by shard. Raises DeadlineExceeded."""
+def _leader_progress() -> Callable[[int, int], None]:
+    """Return a function that shows the progress of `wait_ready`."""
     last_reported = -1  # No count has been printed yet.
 
     def report_progress(leader_count: int, shard_count: int) -> None:
@@ -342,7 +341,7 @@ async def _wait_for_leaders(cluster: LocalCluster, timeout_s: float) -> dict[int
             last_reported = leader_count
             note(f"{leader_count} of {shard_count} shards have a leader (including the metadata shard)")
 
-    return await cluster.wait_ready(timeout_s, report_progress)
+    return report_progress
 
 
 @contextmanager

@@ -244,8 +244,7 @@ class Endpoints:
         node.cache_gateway.start_engine = lambda: self._start_on_demand(CACHE_PROTOCOL)
         node.reports.counters["release"] = lambda: {"clients_released": self.release.released}
         node.reports.not_ready["protocols"] = self._protocols_not_ready
-        # A rolling restart also waits for a protocol that is starting for its first client.
-        node.reports.status["protocols"] = lambda: StatusReply(behind=sorted(self._starting))
+        node.reports.status["protocols"] = self._report_starting
         if self._peer_port is not None:
             self.peer_streams = self._peer_port.open(node, self.security, spawn)
         for name, sock in self._sockets.items():
@@ -332,6 +331,15 @@ class Endpoints:
         """
         unresponsive = self.shared.unresponsive_nodes()
         return [peer for peer in self.node.peers.up() if peer not in unresponsive]
+
+    def _report_starting(self) -> StatusReply:
+        """Report the protocols that are starting, also for their first client.
+
+        A rolling restart and `up` wait for them. `up` would wait in vain for a node that is cut off, because a protocol
+        needs a majority to start.
+        """
+        names = sorted(self._starting)
+        return StatusReply(behind=names, starting=() if names and self.node.serving.is_cut_off else names)
 
     def _protocols_not_ready(self) -> list[str]:
         """Return the protocols in use that are still starting, or whose data has yet to catch up."""

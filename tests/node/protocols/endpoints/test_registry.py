@@ -263,12 +263,15 @@ async def test_a_node_is_behind_until_its_protocols_in_use_have_started_and_caug
     await endpoints.close()
 
 
-async def test_a_protocol_that_starts_for_its_first_client_holds_up_a_rolling_restart(host, monkeypatch):
+@pytest.mark.parametrize("is_cut_off", [False, True])
+async def test_a_protocol_that_starts_for_its_first_client_holds_up_a_rolling_restart(is_cut_off, host, monkeypatch):
     """Until Redis has started, the node cannot take over the keys in the memory of the next node to stop."""
     while_starting = []
 
     async def open_endpoint(*_):
-        while_starting.extend((node.reports.collect_status().behind, node.reports.protocols_not_ready()))
+        status = node.reports.collect_status()
+        assert status.starting == ([] if is_cut_off else ["redis"]), "`up` does not wait for a node that is cut off"
+        while_starting.extend((status.behind, node.reports.protocols_not_ready()))
         return AsyncMock()
 
     module = SimpleNamespace(open_endpoint=open_endpoint)
@@ -277,6 +280,7 @@ async def test_a_protocol_that_starts_for_its_first_client_holds_up_a_rolling_re
     endpoints = host.nodes["n1"]
     monkeypatch.setattr(endpoints, "_on_started", lambda name: None)
     node = SimpleNamespace(faults=None, stopping=False, reports=Reports(), cache_gateway=SimpleNamespace())
+    node.serving = SimpleNamespace(is_cut_off=is_cut_off)
     endpoints.open(node, lambda work, name: work.close())
     with socket.create_connection((HOST, endpoints.ports["redis"])):
         await endpoints._start_protocol("redis", endpoints._sockets["redis"])
