@@ -31,7 +31,8 @@ from tests.chaos.selftest.workloads.generic.fake_stores import (
 )
 
 SHARDS = 3
-FAST = RegisterOptions(rate_per_s=1_000_000, operations_per_key=100)
+FAST = RegisterOptions(rate_per_s=1_000_000_000, operations_per_key=100)
+"""The clients do not pause, even in virtual time, so that their requests overlap."""
 
 
 class Run(NamedTuple):
@@ -45,6 +46,7 @@ class Run(NamedTuple):
 
 
 async def run(store, directory, operations=1_500, options=FAST):
+    """Call this in virtual time. Otherwise the clock decides which request gets which of the store's random draws."""
     loop = asyncio.get_running_loop()
     with Recorder(directory / "h.jsonl", make_header(5, {}, {})) as recorder:
         workload, start = RegisterWorkload(recorder, [store, store], SHARDS, 5, options), loop.time()
@@ -63,6 +65,7 @@ async def run(store, directory, operations=1_500, options=FAST):
     return Run(history, check_registers(history, directory / "h.jsonl"), seconds)
 
 
+@pytest.mark.virtual_time
 async def test_a_correct_store_passes(tmp_path):
     outcome = await run(CorrectStore(), tmp_path)
     result, operations = outcome.check.result, outcome.history.operations
@@ -93,6 +96,7 @@ async def test_a_correct_store_passes(tmp_path):
     assert page.count("| kill | ok | n") == 2 and "leads [1]" in page
 
 
+@pytest.mark.virtual_time
 @pytest.mark.parametrize(
     ("store", "verdict", "expected_texts"),
     [
@@ -112,6 +116,7 @@ async def test_a_broken_store_is_found_and_explained_in_the_report(tmp_path, sto
     assert all(proof.count("\n") < 20 for proof in page.split("```")[1::2]), "few operations prove it"
 
 
+@pytest.mark.virtual_time
 async def test_a_key_with_many_unknown_writes_is_retired_and_the_rate_is_limited(tmp_path):
     """Otherwise the checker would give up on that key."""
     options = RegisterOptions(rate_per_s=4_000, operations_per_key=100_000)
