@@ -84,7 +84,7 @@ def test_a_manifest_lists_the_dependencies_that_the_extension_imports_and_the_co
     assert {name: sorted(manifest.packages) for name, manifest in MANIFESTS.items()} == expected
 
 
-@pytest.mark.long
+@pytest.mark.extended  # CI has the import contract `requires`, and runs the core without any extension.
 @pytest.mark.parametrize("name", OPTIONAL)
 def test_without_an_extension_that_no_other_requires_the_rest_can_be_imported(graph, tmp_path, name):
     """The package is built of links, so that it shares the checkout's bytecode."""

@@ -18,6 +18,8 @@ from tests.waiting import until
 
 READS = 300
 CORE_SERVICES = "kv", "lock", "queue", "stream", "blob", "cache"
+ROWS_IN_CI = {*CORE_SERVICES, "kv_writes", "redis", "kinesis"}
+"""The core's rows, and one of an extension. All protocols share the admission of reads, so the others are extended."""
 ANSWER_SIZE_MIN = 200
 """In bytes or in entries. An error message or an empty page is smaller."""
 TIMEOUT_S = 120
@@ -85,7 +87,9 @@ async def harm_of_a_burst(cluster, bystander, connect):
 
 @pytest.mark.long
 @pytest.mark.alone
-@pytest.mark.parametrize("name", ROWS)
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=() if name in ROWS_IN_CI else pytest.mark.extended) for name in ROWS]
+)
 async def test_a_burst_costs_no_lease_and_no_leader(cluster, bystander, name):
     async with Client.from_directory(cluster.directory, deadline_s=TIMEOUT_S) as client:
         with ExitStack() as stack:
