@@ -290,10 +290,12 @@ class LocalCluster(MemberOperations, ClusterHandle):
     async def up(self, timeout_s: float = READY_TIMEOUT_S) -> list[str]:
         """Create the cluster if necessary, start the nodes that are down, and wait until every shard has a leader.
 
-        Returns the names of the nodes that were started, once they also serve the protocols that had clients before. If
-        a node fails to start, its error is raised and the other nodes keep running. Raises DeadlineExceeded if a shard
-        has no leader after `timeout_s` seconds. If the nodes overload the host by then, they are stopped, and
-        Unavailable says so.
+        Returns the names of the nodes that were started. If a node fails to start, its error is raised and the other
+        nodes keep running. Raises DeadlineExceeded if a shard has no leader after `timeout_s` seconds. If the nodes
+        overload the host by then, they are stopped, and Unavailable says so.
+
+        This also waits until those nodes serve the protocols that had clients before. If the time runs out during that
+        wait, it returns without an error, and those clients are answered once their protocol has started.
         """
         async with stopping_on_overload(self, self.launcher):
             started = await self.start()

@@ -68,7 +68,8 @@ async def _wait_for_protocols(cluster: ClusterHandle, started: Collection[str], 
     """Wait until the nodes have started the protocols that were in use, but not beyond the loop's time `deadline_s`.
 
     A node imports all of them before it serves any, which on a busy host takes longer than some clients wait for their
-    first reply. The deadline is no failure, because a protocol accepts the waiting connections once it has started.
+    first reply. Reaching the deadline is not an error, because a protocol accepts the waiting connections once it has
+    started.
     """
     now = asyncio.get_running_loop().time
     while started and now() < deadline_s:

@@ -708,7 +708,9 @@ class StatusReply(_message.Message):
 
     @_builtins.property
     def starting(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Those of `behind` that are about to accept clients, so none on a node that is cut off. Releases up to 0.11.0 do not say."""
+        """The protocols that are starting. A node that is cut off lists none, because they cannot start without a majority.
+        Releases up to 0.11.0 do not say.
+        """
 
     def __init__(
         self,

@@ -333,7 +333,7 @@ class Endpoints:
         return [peer for peer in self.node.peers.up() if peer not in unresponsive]
 
     def _report_starting(self) -> StatusReply:
-        """Report the protocols that are starting, also for their first client.
+        """Report the protocols that are starting, including those that have just got their first client.
 
         A rolling restart and `up` wait for them. `up` would wait in vain for a node that is cut off, because a protocol
         needs a majority to start.

@@ -19,7 +19,7 @@ from tests.waiting import until
 READS = 300
 CORE_SERVICES = "kv", "lock", "queue", "stream", "blob", "cache"
 ROWS_IN_CI = {*CORE_SERVICES, "kv_writes", "redis", "kinesis"}
-"""The core's rows, and one of an extension. All protocols share the admission of reads, so the others are extended."""
+"""The core's rows, and one of an extension. The release check runs the others, whose reads queue in the same way."""
 ANSWER_SIZE_MIN = 200
 """In bytes or in entries. An error message or an empty page is smaller."""
 TIMEOUT_S = 120
