@@ -33,6 +33,7 @@ async def world(tmp_path):
         table = Buckets(Side(SimpleNamespace(blob=blob), False, Conditions()), 1)
         parts = await table._parts(BUCKET, "a", upload)
         await blob.execute(BlobOp.COMPLETE_UPLOAD, BUCKET, key="a", upload=upload, parts=parts, resumable=True)
+        await nodes.wait_for_files(2)
         entry = await blob.stat(BUCKET, "a")
         yield SimpleNamespace(nodes=nodes, blob=blob, read=lambda: table._read_data(BUCKET, entry))
 
