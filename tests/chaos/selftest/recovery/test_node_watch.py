@@ -14,6 +14,7 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.proto.gen import meta_pb2, node_pb2
 
 
+@pytest.mark.virtual_time
 @pytest.mark.parametrize(("code", "outcomes"), [(Code.UNKNOWN_CAPABILITY, []), (Code.UNAVAILABLE, ["fail"])])
 async def test_only_a_release_without_campaigns_exempts_a_deposed_leader(code, outcomes, monkeypatch):
     replies = [
@@ -33,6 +34,7 @@ async def test_only_a_release_without_campaigns_exempts_a_deposed_leader(code, o
     assert [call.args[1] for call in recorder.record.call_args_list if call.args[2] == LED] == outcomes
 
 
+@pytest.mark.virtual_time
 @pytest.mark.parametrize(("waiting_share", "starved_s"), [(0.0, 0), (0.2, 0), (0.9, 4)])
 async def test_a_silent_node_is_starved_only_while_it_waits_for_a_cpu(waiting_share, starved_s, monkeypatch):
     cluster = MagicMock(node_addresses={"n1": "address"}, directory=None)
