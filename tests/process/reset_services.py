@@ -6,6 +6,7 @@ The clients stay connected throughout.
 
 import contextlib
 import threading
+import time
 import urllib.error
 import urllib.request
 from contextlib import ExitStack, closing
@@ -169,10 +170,18 @@ def items(clients):
     assert clients.native.items.table("users").get("a") is not None
 
 
+def consumer_groups(admin):
+    """Return the groups of all brokers. A request fails while the client still counts on a broker that has died."""
+    deadline_s = time.monotonic() + TIMEOUT_S
+    while (listing := admin.list_consumer_groups(request_timeout=2).result()).errors:
+        assert time.monotonic() < deadline_s, listing.errors
+    return listing.valid
+
+
 def streams(clients):
     admin = clients.kafka_admin
     assert list(admin.list_topics(timeout=TIMEOUT_S).topics) == []
-    assert admin.list_consumer_groups(request_timeout=TIMEOUT_S).result().valid == []
+    assert consumer_groups(admin) == []
     admin.create_topics([NewTopic("events", 1)])["events"].result(TIMEOUT_S)
     offsets = []
     clients.producer.produce("events", b"one", on_delivery=lambda error, sent: offsets.append(error or sent.offset()))
