@@ -6,7 +6,6 @@ The clients stay connected throughout.
 
 import contextlib
 import threading
-import time
 import urllib.error
 import urllib.request
 from contextlib import ExitStack, closing
@@ -27,6 +26,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from kazoo.client import KazooClient
 
 from tenfold import SyncClient
+from tests.waiting import eventually
 
 TIMEOUT_S = 60
 CHUNKED_BODY = b"x" * 100_000
@@ -171,11 +171,13 @@ def items(clients):
 
 
 def consumer_groups(admin):
-    """Return the groups of all brokers. A request fails while the client still counts on a broker that has died."""
-    deadline_s = time.monotonic() + TIMEOUT_S
-    while (listing := admin.list_consumer_groups(request_timeout=2).result()).errors:
-        assert time.monotonic() < deadline_s, listing.errors
-    return listing.valid
+    """Return the groups of all brokers. The request is repeated, because it fails if it goes to a dead broker."""
+
+    def complete_listing():
+        listing = admin.list_consumer_groups(request_timeout=2).result()
+        return None if listing.errors else listing
+
+    return eventually(complete_listing, TIMEOUT_S, "a broker does not list its groups").valid
 
 
 def streams(clients):
