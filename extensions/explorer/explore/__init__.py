@@ -1,4 +1,4 @@
-"""The search that tries every fault at every request. See docs/internals/exploration.md.
+"""The search that tries every fault at every request. See extensions/explorer/README.md.
 
 `search.py` is the top, and `exploration.py` its state. `executor.py` takes a plan through one folder for each stage:
 

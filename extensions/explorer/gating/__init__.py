@@ -8,5 +8,5 @@ Each request of the program stops at a *gate* in the node or proxy that received
                driver <--> scheduler --> trace
 
 Read `plan.py` for what can be injected, `trace.py` for what is recorded, and then `scheduler.py`.
-docs/internals/exploration.md walks through a run.
+extensions/explorer/README.md walks through a run.
 """

@@ -1,6 +1,6 @@
 """The half of a suite's exploration that runs in the explorer's process. The other is in_process/pytest_plugin.
 
-docs/internals/pytest-exploration.md walks through both. These terms are used throughout:
+extensions/explorer/README.md walks through both. These terms are used throughout:
 
 - A *case* is one test, as pytest has collected it.
 - Its *ordinary run* is the first one, without faults, and the only one that pytest reports. All others are *reruns*.

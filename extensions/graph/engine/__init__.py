@@ -1,4 +1,4 @@
-"""Property graphs with Cypher queries. See docs/internals/graph.md.
+"""Property graphs with Cypher queries. See extensions/graph/README.md.
 
 In the shard:             `store` keeps the nodes and relationships of each graph.
 On the client's server:   `transaction` runs queries and commits their changes, with `storage`, `write_turns`

@@ -43,5 +43,5 @@ Elsewhere:
 maintenance.py runs periodically on every node, and starts the maintenance of the shards that the node leads
 failures.py    converts errors to and from the messages in which a shard returns them
 
-See docs/internals/mongodb.md.
+See extensions/mongodb/README.md.
 """

@@ -1,7 +1,7 @@
 """Begins, commits and aborts MongoDB transactions, which have snapshot isolation.
 
 All their state is in the shards, so each command of a transaction may arrive at another node. See sessions.py for that
-state, staging.py for reads and writes, and docs/internals/mongodb.md for the whole design.
+state, staging.py for reads and writes, and extensions/mongodb/README.md for the whole design.
 """
 
 import asyncio

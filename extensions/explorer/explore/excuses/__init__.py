@@ -12,5 +12,5 @@ observed that shows it. Reports list every excuse, so that a user can disagree.
     repeats.py        a failure that further runs have explained
 
 `judge.py` applies most of them. The rules for failed tests are in `pytest_explore/excuses.py`, and
-docs/internals/adding-an-excuse.md shows how to add one.
+extensions/explorer/README.md shows how to add one.
 """

@@ -1,4 +1,4 @@
-"""Races between the HTTP requests of a web application. See docs/internals/request-races.md.
+"""Races between the HTTP requests of a web application. See extensions/explorer/README.md.
 
 A *pair* is two HTTP requests, A and B. In a race, one is held at a store request while the other runs. The *outcome* is
 their statuses and their *effects* on the data. It must equal that of a *serial order*, which sends them one after the

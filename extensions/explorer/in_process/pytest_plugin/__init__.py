@@ -1,4 +1,4 @@
-"""The half of a suite's exploration that runs inside pytest. docs/internals/pytest-exploration.md describes both.
+"""The half of a suite's exploration that runs inside pytest. extensions/explorer/README.md describes both.
 
 Apart from the standard library, it imports only pytest, from version 7 on.
 """

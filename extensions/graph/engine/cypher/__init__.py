@@ -1,4 +1,4 @@
-"""A Cypher interpreter. See docs/internals/graph.md.
+"""A Cypher interpreter. See extensions/graph/README.md.
 
 Parsing:      `tokens`, `expression_parser`, `parser` and `schema_parser` build the tree in `syntax`.
 Compiling:    `queries`, `projections`, `writes` and `expressions` turn the tree into closures, and check it against

@@ -1,4 +1,4 @@
-"""The Kinesis Data Streams protocol. A stream is a topic of the stream engine. See docs/internals/kinesis.md.
+"""The Kinesis Data Streams protocol. A stream is a topic of the stream engine. See extensions/kinesis/README.md.
 
 - `service`: the entry point, and the operations on records. `management`: those on streams and their tags.
 - `streams`: a topic as a stream, with its shards, hash key ranges and sequence numbers.

@@ -1,4 +1,4 @@
-"""Memcached's text protocol, on the distributed cache. docs/internals/memcached.md describes the path of a request.
+"""Memcached's text protocol, on the distributed cache. extensions/memcached/README.md describes the path of a request.
 
 `parser` turns bytes into requests, `session` decides who may send them, and `connection` runs them in order.
 `batched_gets` and `batched_sets` are the connection's shortcuts for the most common requests.

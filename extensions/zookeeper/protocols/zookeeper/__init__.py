@@ -1,4 +1,4 @@
-"""ZooKeeper's client protocol. See docs/internals/zookeeper.md.
+"""ZooKeeper's client protocol. See extensions/zookeeper/README.md.
 
 connection.py  the handshake, and the order of a connection's replies and events
 service.py     rights, faults and the trace, on the request pipeline
