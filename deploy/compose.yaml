@@ -1,4 +1,4 @@
-# Three nodes, and a shell that is connected to them. See docs/guides/containers.md.
+# Three nodes, and a shell that is connected to them. See docs/guides/several-hosts.md.
 name: tenfold
 
 # Only n1 builds the image, because concurrent builds of one tag can fail. The others must not look for it in a registry.

@@ -1,4 +1,4 @@
-# Mounts the volume of a stopped node for `tenfold recover`; see docs/guides/kubernetes.md.
+# Mounts the volume of a stopped node for `tenfold recover`; see docs/guides/several-hosts.md.
 
 apiVersion: v1
 kind: Pod

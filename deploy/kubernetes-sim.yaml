@@ -1,4 +1,4 @@
-# Spreads the simulator's seeds over pods. Each pod derives its own seeds from its index. See docs/guides/kubernetes.md.
+# Spreads the simulator's seeds over pods. Each pod derives its own seeds from its index. See docs/guides/several-hosts.md.
 
 apiVersion: batch/v1
 kind: Job

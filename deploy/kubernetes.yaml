@@ -1,4 +1,4 @@
-# Three nodes as a StatefulSet. It needs the Secret `tenfold` with the key `token`; see docs/guides/kubernetes.md.
+# Three nodes as a StatefulSet. It needs the Secret `tenfold` with the key `token`; see docs/guides/several-hosts.md.
 
 # Gives each pod a stable name. The nodes must find each other before they are ready.
 apiVersion: v1

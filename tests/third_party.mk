@@ -150,7 +150,7 @@ container-image: $(CONTAINER)/base.tar
 	@buildah $(CONTAINER_STORE) rmi --prune
 
 # In a network namespace, the published ports cannot collide with the host's servers.
-test-container: $(READY) container-image ## build the container image and run docs/guides/containers.md in it (needs root on Debian)
+test-container: $(READY) container-image ## build the container image and run the examples of docs/guides/several-hosts.md in it (needs root on Debian)
 	@CONTAINER_STORE='$(CONTAINER_STORE)' unshare --net sh -c 'ip link set lo up && $(PYTEST) --stage container tests/container'
 
 KUBERNETES := $(CURDIR)/build/kubernetes
@@ -177,5 +177,5 @@ kubernetes-images: $(READY) $(KUBERNETES)/tools/.ready container-image
 	@rm -rf $(KUBERNETES)/context
 
 # The tests' files go to the sandbox's own /var/lib, which is removed afterwards.
-test-kubernetes: kubernetes-images ## run docs/guides/kubernetes.md on a real Kubernetes in namespaces of its own (needs root on Debian, and micromamba)
+test-kubernetes: kubernetes-images ## run docs/guides/several-hosts.md on a real Kubernetes in namespaces of its own (needs root on Debian, and micromamba)
 	@$(BIN)/python -m tests.kubernetes.sandbox $(PYTEST) --basetemp /var/lib/pytest --stage kubernetes tests/kubernetes

@@ -72,7 +72,7 @@ def documented(page, containing):
 
 
 def test_clients_outside_reach_the_cluster_across_a_kill_and_a_restart(shell):
-    start = documented("docs/guides/containers.md", "tenfold-cluster env")
+    start = documented("docs/guides/several-hosts.md", "tenfold-cluster env")
     variables = shell(f'{start}\npython -c "$1"\nexport -p', WRITE)
     assert "CA_" not in variables and "KAFKA" not in variables
     shell('python -c "$1"', WITHOUT_SECRET)

@@ -1,4 +1,4 @@
-"""A user of one Kubernetes namespace, who follows docs/guides/kubernetes.md on a machine without cluster DNS."""
+"""A user of one Kubernetes namespace, who follows docs/guides/several-hosts.md on a machine without cluster DNS."""
 
 import json
 import os
@@ -15,7 +15,7 @@ from tempfile import TemporaryFile
 from tests.kubernetes.components import ENVIRONMENT, KUBECONFIG, LOGS
 from tests.process.command import REPOSITORY
 
-GUIDE = REPOSITORY / "docs/guides/kubernetes.md"
+GUIDE = REPOSITORY / "docs/guides/several-hosts.md"
 TIMEOUT_S = 900
 
 
