@@ -7,7 +7,7 @@ from typing import Literal
 from urllib.parse import quote
 
 from tenfold.chaos.base.comparison import Change, Rating
-from tenfold.chaos.base.report.markup import Content, Html, badge, element, format_count, section, shorten, table
+from tenfold.chaos.base.report.markup import Block, Content, badge, element, format_count, section, shorten, table
 from tenfold.chaos.base.report.page import BANDS_MAX, HTML_REPORT, Heading, LineChart, Page, Series
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.checkers.result import markdown_table, markdown_text, one_line
@@ -176,7 +176,7 @@ def write_page(path: Path, results: Results) -> None:
     page.write(path, heading, sections)
 
 
-def _figures_section(results: Results) -> Html:
+def _figures_section(results: Results) -> Block:
     def render_cell(figure: Figure, cell: Cell | None) -> Content:
         if cell is None:
             return element("span.muted", NOT_MEASURED)
@@ -196,7 +196,7 @@ def _figures_section(results: Results) -> Html:
 
 def _stack(
     page: Page, results: Results, choose: Callable[[Charts], list[Series]], *, is_latency: bool = False
-) -> Iterator[Html]:
+) -> Iterator[Block]:
     """Yield a chart for each variant. All get the scale that fits every one of them."""
     charts = {variant.label: variant.runs[0].charts for variant in results.variants}
     values = [value for own in charts.values() for series in choose(own) for _, value in series.points if value]
@@ -206,7 +206,7 @@ def _stack(
         yield element("article", element("h3", label), page.chart(chart))
 
 
-def _runs_section(directory: Path, variants: Sequence[Variant]) -> Html:
+def _runs_section(directory: Path, variants: Sequence[Variant]) -> Block:
     rows: list[list[Content]] = []
     for variant in variants:
         for number, run in enumerate(variant.runs, 1):

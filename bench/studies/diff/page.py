@@ -11,7 +11,7 @@ from tenfold.bench.harness.points import Point
 from tenfold.bench.harness.ratios import Figure
 from tenfold.bench.studies.diff.differences import Diff, Difference, format_option
 from tenfold.chaos.base.comparison import Change, Rating
-from tenfold.chaos.base.report.markup import Html, details, section, table
+from tenfold.chaos.base.report.markup import Block, details, section, table
 from tenfold.chaos.base.report.page import CurveChart, Heading, Page
 from tenfold.client.cli.output import render_table
 from tenfold.cluster.formats.counts import format_count
@@ -150,7 +150,7 @@ def write_page(path: Path, diff: Diff) -> None:
     page.write(path, heading, [_render_replicas(page, diff), figures, _render_runs(diff)])
 
 
-def _render_replicas(page: Page, diff: Diff) -> Html | None:
+def _render_replicas(page: Page, diff: Diff) -> Block | None:
     """Return a chart of both runs' latencies by replication factor, without faults, if they have several."""
     lines: dict[str, dict[float, Difference]] = {}
     for row in diff.differences:
@@ -177,20 +177,20 @@ def _to_figure(point: Point) -> Figure:
     return Figure(point.value, low, high)
 
 
-def _render_differences(title: str, rows: Sequence[Difference], *, is_open: bool) -> Html | None:
+def _render_differences(title: str, rows: Sequence[Difference], *, is_open: bool) -> Block | None:
     if not rows:
         return None
     return details(f"{title} ({len(rows):,})", table(COLUMNS, map(_format_row, rows), NUMBER_COLUMNS), is_open=is_open)
 
 
-def _render_unpaired(title: str, points: Sequence[Point]) -> Html | None:
+def _render_unpaired(title: str, points: Sequence[Point]) -> Block | None:
     if not points:
         return None
     rows = [[describe_measurement(point, point), _name_metric(point), _format_point(point)] for point in points]
     return details(f"{title} ({len(rows):,})", table(("measurement", "metric", "value"), rows, numbers=["value"]))
 
 
-def _render_runs(diff: Diff) -> Html:
+def _render_runs(diff: Diff) -> Block:
     a, b = _list_facts(diff.a), _list_facts(diff.b)
     rows = [[name, a.get(name, "not recorded"), b.get(name, "not recorded")] for name in a | b]
     return section("Versions, hosts and options", None, table(("", "A", "B"), rows))

@@ -11,7 +11,7 @@ from tenfold.bench.harness.targets import describe_missed
 from tenfold.bench.harness.text import Table
 from tenfold.bench.studies.failover.results import FaultResult, Results
 from tenfold.bench.studies.failover.systems import ATTEMPT_TIMEOUT_S, ETCD, TENFOLD
-from tenfold.chaos.base.report.markup import Html, details, element, format_duration, section, table
+from tenfold.chaos.base.report.markup import Block, details, element, format_duration, section, table
 from tenfold.chaos.base.report.page import (
     DASHED,
     SOLID,
@@ -72,12 +72,12 @@ def _build_heading(results: Results) -> Heading:
     )
 
 
-def _render_table(figures: Table) -> Html:
+def _render_table(figures: Table) -> Block:
     numbers = [column for column in figures.columns if column not in ("fault", "system")]
     return table(figures.columns, figures.rows, numbers=numbers)
 
 
-def _render_waits(page: Page, results: Results) -> Html:
+def _render_waits(page: Page, results: Results) -> Block:
     main_results = results.at(results.main_timeout_ms)
     lanes = []
     for result in main_results:
@@ -96,7 +96,7 @@ def _render_waits(page: Page, results: Results) -> Html:
     )
 
 
-def _render_timelines(page: Page, results: Sequence[FaultResult]) -> Html:
+def _render_timelines(page: Page, results: Sequence[FaultResult]) -> Block:
     """Return a chart for each fault, with the worst round of each system."""
     charts = []
     for name in dict.fromkeys(result.scenario.name for result in results):
@@ -113,7 +113,7 @@ def _render_timelines(page: Page, results: Sequence[FaultResult]) -> Html:
     return section("What happens during each fault?", introduction, charts)
 
 
-def _render_timeouts(page: Page, results: Results) -> Html:
+def _render_timeouts(page: Page, results: Results) -> Block:
     """Return the two sides of the trade-off: the time to fail over, and the elections that nothing called for."""
     timeouts_ms = results.election_timeouts_ms
     ticks = [(float(position), format_duration(ms / 1000)) for position, ms in enumerate(timeouts_ms)]

@@ -21,7 +21,7 @@ from tenfold.bench.studies.load.results import (
     has_collapsed,
 )
 from tenfold.bench.studies.load.zones import REQUESTS, Placement, ZoneLatency
-from tenfold.chaos.base.report.markup import Content, Html, badge, details, element, section, table
+from tenfold.chaos.base.report.markup import Block, Content, badge, details, element, section, table
 from tenfold.chaos.base.report.page import DASHED, DOTTED, CurveChart, Heading, Page, Series
 
 TICKS_MAX = 6
@@ -71,7 +71,7 @@ def _build_heading(results: Results) -> Heading:
     )
 
 
-def _render_capacity(page: Page, results: Results, comparison: Comparison) -> Html:
+def _render_capacity(page: Page, results: Results, comparison: Comparison) -> Block:
     by_size = {float(comparison.size(member)): member for member in comparison.members}
     peaks = {size: None if member.is_lower_bound else member.curve.peak for size, member in by_size.items()}
     bounds = {size: member.curve.peak if member.is_lower_bound else None for size, member in by_size.items()}
@@ -91,7 +91,7 @@ def _render_capacity(page: Page, results: Results, comparison: Comparison) -> Ht
     )
 
 
-def _render_limits(results: Results) -> Html:
+def _render_limits(results: Results) -> Block:
     items = (
         element("li", element("strong", f"{member.curve.setup.describe()}."), " ", results.describe(member))
         for member in results.capacities
@@ -111,7 +111,7 @@ def _by_offered_rate(steps: Sequence[Step], metric: str) -> dict[float, Figure]:
     return {step.offered_per_s: step.slices[metric] for step in steps}
 
 
-def _render_latency(page: Page, results: Results, title: str, metric: str) -> Html:
+def _render_latency(page: Page, results: Results, title: str, metric: str) -> Block:
     series = [
         trace_figures(
             curve.setup.describe(), _by_offered_rate(curve.sustained_steps, metric), tone, scale=SECONDS_PER_MS
@@ -124,7 +124,7 @@ def _render_latency(page: Page, results: Results, title: str, metric: str) -> Ht
     return element("article", element("h3", title), page.chart(chart))
 
 
-def _render_overload(page: Page, results: Results) -> Html:
+def _render_overload(page: Page, results: Results) -> Block:
     series = [
         trace_figures(curve.setup.describe(), _by_offered_rate(curve.steps, "served_per_s"), tone)
         for tone, curve in enumerate(results.curves)
@@ -138,7 +138,7 @@ def _render_overload(page: Page, results: Results) -> Html:
     )
 
 
-def _render_zones(results: Results) -> Html | None:
+def _render_zones(results: Results) -> Block | None:
     if not results.placements:
         return None
     return section(
@@ -148,7 +148,7 @@ def _render_zones(results: Results) -> Html | None:
     )
 
 
-def _render_placement(results: Results, placement: Placement) -> Html:
+def _render_placement(results: Results, placement: Placement) -> Block:
     def render_cell(latency: ZoneLatency) -> Content:
         text = format_zone_latency(latency)
         return text if latency.is_within else badge(text, "warning")
@@ -158,7 +158,7 @@ def _render_placement(results: Results, placement: Placement) -> Html:
     return element("article", element("h3", results.name_placement(placement)), figures)
 
 
-def _render_steps(results: Results) -> Html:
+def _render_steps(results: Results) -> Block:
     tables = [
         details(curve.setup.describe(), table(STEP_COLUMNS, map(format_step, curve.steps), STEP_COLUMNS))
         for curve in results.curves

@@ -6,11 +6,12 @@ import msgspec
 
 from tenfold.bench.harness.points import Rows, every_field
 from tenfold.bench.harness.report import Document, Report
-from tenfold.bench.harness.text import Block, Table
+from tenfold.bench.harness.text import Block as TextBlock
+from tenfold.bench.harness.text import Table
 from tenfold.bench.studies.quorums.results import Counterexample, Results, Row
 from tenfold.bench.studies.quorums.scenarios import RATE_PER_S, SCENARIOS, Scenario
 from tenfold.bench.studies.quorums.settings import CLIENTS, JITTER_S, LATENCY_S, SPARE_NODES, SYNC_S, TIMEOUT_S
-from tenfold.chaos.base.report.markup import Content, Html, badge, element, section, table
+from tenfold.chaos.base.report.markup import Block, Content, badge, element, section, table
 from tenfold.chaos.base.report.page import Heading, Page
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.checkers.register_model import KeyFinding, timeline
@@ -144,8 +145,8 @@ def build_report(results: Results) -> Report:
     )
 
 
-def _build_text(results: Results) -> list[Block]:
-    blocks: list[Block] = [LABEL, f"Linearizability: {LINEARIZABILITY_MEANING}"]
+def _build_text(results: Results) -> list[TextBlock]:
+    blocks: list[TextBlock] = [LABEL, f"Linearizability: {LINEARIZABILITY_MEANING}"]
     for scenario in SCENARIOS:
         blocks.append(_tabulate_scenario(results, scenario)._replace(title=f"{scenario.title}. {scenario.description}"))
     if counterexample := results.counterexample:
@@ -222,7 +223,7 @@ def write_page(path: Path, results: Results) -> None:
     page.write(path, heading, sections)
 
 
-def _render_designs() -> Html:
+def _render_designs() -> Block:
     terms = {
         "R and W": "Any node coordinates a request. It asks all N replicas, and answers once R of them have replied to "
         "a read, or W have synced a write. The latest timestamp wins.",
@@ -237,7 +238,7 @@ def _render_designs() -> Html:
     return section("Terms", None, element("ul", items))
 
 
-def _render_table(content: Table) -> Html:
+def _render_table(content: Table) -> Block:
     """Return a table whose second column, a verdict, is coloured."""
     rows: list[list[Content]] = [
         [element("strong", name), badge(answer, BADGE_TONES[answer]), *cells] for name, answer, *cells in content.rows
@@ -245,7 +246,7 @@ def _render_table(content: Table) -> Html:
     return table(content.columns, rows, numbers=content.columns[2:])
 
 
-def _render_counterexample(page: Page, counterexample: Counterexample | None) -> Html:
+def _render_counterexample(page: Page, counterexample: Counterexample | None) -> Block:
     if counterexample is None:
         return section(COUNTEREXAMPLE_TITLE, "This run has no example of it. Try more --seconds, or other quorums.")
     explanation = (

@@ -13,7 +13,8 @@ from tenfold.bench.harness.charts import SECONDS_PER_MS, trace_figures
 from tenfold.bench.harness.host import add_warning
 from tenfold.bench.harness.ratios import Figure
 from tenfold.bench.harness.report import QUICK_CAUTION, describe_machine
-from tenfold.bench.harness.text import Block, Table, format_ms, format_range_ms, render_blocks
+from tenfold.bench.harness.text import Block as TextBlock
+from tenfold.bench.harness.text import Table, format_ms, format_range_ms, render_blocks
 from tenfold.bench.studies.replication.findings import TOLERANCE, TOPICS, summarize_checks
 from tenfold.bench.studies.replication.freshness import DELAYS_MS
 from tenfold.bench.studies.replication.plan import COMBINED_TOPIC, Metric, Sweep
@@ -25,7 +26,7 @@ from tenfold.bench.studies.replication.tables import (
     tabulate_modes,
     tabulate_recovery,
 )
-from tenfold.chaos.base.report.markup import Content, Html, badge, details, element, section, table
+from tenfold.chaos.base.report.markup import Block, Content, badge, details, element, section, table
 from tenfold.chaos.base.report.page import CurveChart, Heading, Page, Series
 from tenfold.client.cli.layout import prose_width
 from tenfold.client.cli.output import render_table
@@ -103,7 +104,7 @@ def render_summary(results: Results, sections: Sequence[Section], detailed_topic
     The answers of `detailed_topics` are included too, each with its tables.
     """
     answer = textwrap.TextWrapper(prose_width(), initial_indent="  ", subsequent_indent="  ")
-    blocks: list[Block] = []
+    blocks: list[TextBlock] = []
     for part in sections:
         is_detailed = part.topic in detailed_topics
         if is_detailed or part.topic in (results.plan.only or HEADLINE_TOPICS):
@@ -117,9 +118,9 @@ def render_summary(results: Results, sections: Sequence[Section], detailed_topic
     return render_blocks(blocks)
 
 
-def build_text(results: Results, sections: Sequence[Section]) -> list[Block]:
+def build_text(results: Results, sections: Sequence[Section]) -> list[TextBlock]:
     """Return the report as plain text: each section's findings and tables, and then the checks."""
-    blocks: list[Block] = []
+    blocks: list[TextBlock] = []
     for part in sections:
         blocks.append("\n".join([part.question, *(f"  {finding}" for finding in part.findings)]))
         blocks += part.tables
@@ -164,7 +165,7 @@ def _build_heading(results: Results, sections: Sequence[Section]) -> Heading:
     )
 
 
-def _render_section(page: Page, results: Results, part: Section, sweeps: Sequence[Sweep]) -> Html:
+def _render_section(page: Page, results: Results, part: Section, sweeps: Sequence[Sweep]) -> Block:
     """Return a topic's card: its answer and first figure, and folded below them its explanation and the rest."""
     answer, *further_findings = part.findings
     figures = _render_figures(page, results, part, sweeps)
@@ -224,7 +225,7 @@ def _build_freshness_chart(results: Results) -> CurveChart:
     return CurveChart("Percentage of fresh reads, by the time since the write", series, ticks, is_latency=False)
 
 
-def _render_checks(results: Results) -> Html | None:
+def _render_checks(results: Results) -> Block | None:
     """Return the table that compares latencies with their theoretical minimum, or None if no delay was injected."""
     rows: list[list[Content]] = []
     for check in results.checks():
@@ -242,7 +243,7 @@ def _render_checks(results: Results) -> Html | None:
     return section("How close is each service to the minimum?", None, element("p", summarize_checks(results)), folded)
 
 
-def _render_method(results: Results) -> Html:
+def _render_method(results: Results) -> Block:
     """Return the section that describes how the figures were measured."""
     plan = results.plan
     return section(

@@ -1,1 +1,1 @@
-"""The parts from which every report is built: HTML markup, the frame of a page, its charts, and plots."""
+"""The parts of every report: one model of its content, the renderers for HTML, Markdown and terminals, and plots."""

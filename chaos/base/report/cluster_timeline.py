@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 
-from tenfold.chaos.base.report.markup import Html, details, format_count, format_time, omission, section, table
+from tenfold.chaos.base.report.markup import Block, details, format_count, format_time, omission, section, table
 from tenfold.chaos.base.report.page import Lane, LaneChart, LegendEntry, Page, Span
 from tenfold.cluster.ports import Dial
 from tenfold.cluster.telemetry.events import LEADER_ELECTED, Category, Event
@@ -125,7 +125,7 @@ class ClusterTimeline:
                     await task
 
 
-def leaders_section(page: Page, timeline: ClusterTimeline) -> Html | None:
+def leaders_section(page: Page, timeline: ClusterTimeline) -> Block | None:
     """Return the chart of leaders and the list of events, or None if no node was sampled."""
     if not timeline.leaderships:
         return None
@@ -153,7 +153,7 @@ def leaders_section(page: Page, timeline: ClusterTimeline) -> Html | None:
     )
 
 
-def _event_list(timeline: ClusterTimeline) -> Html | None:
+def _event_list(timeline: ClusterTimeline) -> Block | None:
     """Return a collapsed table of the first `EVENTS_MAX` events, or None if there are none."""
     if not timeline.events:
         return None

@@ -1,4 +1,4 @@
-"""The frame of report.html: one file that holds its styles, its script and the data of its charts.
+"""Renders a report as HTML: one file that holds its styles, its script and the data of its charts.
 
 Text and tables are plain HTML. The charts are embedded as JSON, in the form of the structs below, and the script draws
 them with the dashboard's `charts.js`. Times in charts are seconds since the start of the run.
@@ -9,7 +9,9 @@ A lane is one row of a Gantt chart. A band is a shaded period behind a chart, wh
 import base64
 import hashlib
 import json
+import re
 from collections.abc import Iterable, Sequence
+from html import escape
 from importlib.resources import files
 from pathlib import Path
 from typing import Literal, NamedTuple
@@ -17,11 +19,25 @@ from typing import Literal, NamedTuple
 import msgspec
 
 from tenfold.chaos.base.report.clock import shown_s
-from tenfold.chaos.base.report.markup import Content, Html, element, render
+from tenfold.chaos.base.report.markup import (
+    Block,
+    Content,
+    Element,
+    Html,
+    Table,
+    capitalize,
+    element,
+    flatten,
+    page_only,
+)
 
 HTML_REPORT = "report.html"
 BANDS_MAX = 3000
 """A page draws the bands of only this many faults."""
+TERMINAL_CODES = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]")
+"""ANSI control sequences, such as those that set a colour."""
+UNPRINTABLE = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f\ud800-\udfff]")
+"""Control characters other than tab and line breaks, and surrogates, which cannot be encoded as UTF-8."""
 
 Tone = int | Literal["good", "warning", "bad", "muted"]
 """A colour: a position in the theme's palette, or a colour with a meaning."""
@@ -136,7 +152,10 @@ class LaneChart(msgspec.Struct, tag="lanes", rename="camel", omit_defaults=True)
 
 
 class Heading(NamedTuple):
-    """The top of a report. `subject` says what ran, `verdict` is a word, and `sentence` explains that word."""
+    """The top of a report. `subject` says what ran, `verdict` is its title, and `sentence` explains that.
+
+    A `sentence` without a full stop is a clause, which a terminal prints in parentheses.
+    """
 
     subject: str
     verdict: str
@@ -144,15 +163,21 @@ class Heading(NamedTuple):
     sentence: str
     notes: Sequence[Content]
     figures: Sequence[tuple[str, str]]
-    """The main numbers of the run, each as a label and a formatted value."""
+    """The main numbers of the run, each as a label and a formatted value. A terminal's summary omits them."""
     account: Sequence[tuple[str, Sequence[str]]] = ()
-    """What happened, as labels with their sentences."""
+    """What happened, as labels with their lines."""
+    warning: str = ""
+    """What distorts the whole report, such as an overloaded host. It comes before everything else below the title."""
+
+    @property
+    def full_sentence(self) -> str:
+        return self.sentence if self.sentence.endswith(".") else f"{capitalize(self.sentence)}."
 
 
 class Page:
     """Collects the charts of a report and writes the file. All charts share one time axis and the faults' bands."""
 
-    def __init__(self, duration_s: float, bands: Sequence[Span], *, start_s: float = 0.0) -> None:
+    def __init__(self, duration_s: float = 0.0, bands: Sequence[Span] = (), *, start_s: float = 0.0) -> None:
         """The axis runs from `start_s`, which is negative if something precedes a timeline, to `duration_s`."""
         self._start_s = start_s
         self.duration_s = duration_s
@@ -160,15 +185,15 @@ class Page:
         self._charts: list[LineChart | CurveChart | LaneChart] = []
         self._widgets: dict[str, object] = {}
 
-    def chart(self, chart: LineChart | CurveChart | LaneChart) -> Html:
+    def chart(self, chart: LineChart | CurveChart | LaneChart) -> Block:
         """Add `chart` to the page's data, and return the element in which the script will draw it."""
         self._charts.append(chart)
-        return element("div", data_chart=str(len(self._charts) - 1))
+        return page_only(element("div", data_chart=str(len(self._charts) - 1)))
 
-    def widget(self, name: str, data: object) -> Html:
+    def widget(self, name: str, data: object) -> Block:
         """Add the script and the styles `static/<name>.js` and `.css` with their `data`, and return their element."""
         self._widgets[name] = data
-        return element("div", data_widget=name)
+        return page_only(element("div", data_widget=name))
 
     def write(self, path: Path, heading: Heading, sections: Iterable[Content]) -> None:
         """Write the whole page to `path`, with its styles, its script and the data of the charts in `sections`."""
@@ -194,7 +219,7 @@ class Page:
         policy = f"default-src 'none'; style-src 'unsafe-inline'; img-src data:; script-src 'sha256-{script_hash}'"
         lines = [
             '<!doctype html>\n<html lang="en">\n<head>\n<meta charset="utf-8">',
-            render(element("title", f"{heading.verdict}: {heading.subject}")),
+            render(element("title", f"{capitalize(heading.verdict)}: {heading.subject}")),
             f'<meta http-equiv="Content-Security-Policy" content="{policy}">',
             '<meta name="viewport" content="width=device-width, initial-scale=1">',
             '<link rel="icon" href="data:,">',
@@ -206,17 +231,48 @@ class Page:
         path.write_text("\n".join(lines), encoding="utf-8")
 
 
+def render(content: Content) -> str:
+    """Return the HTML of any content. Text loses its terminal colours, and its unprintable characters become U+FFFD."""
+    return "".join(map(_render_part, flatten(content)))
+
+
+def _render_part(part: Block | str) -> str:
+    match part:
+        case Html(source):
+            return source
+        case Table():
+            return render(_lay_out(part))
+        case Element(tag, children, attributes):
+            attribute_text = "".join(f' {name}="{render(value)}"' for name, value in attributes.items())
+            return f"<{tag}{attribute_text}>{render(children)}</{tag}>" if tag else render(children)
+        case _:
+            return escape(UNPRINTABLE.sub("\ufffd", TERMINAL_CODES.sub("", part)))
+
+
+def _lay_out(table: Table) -> Block:
+    def row(tag: str, cells: Sequence[Content]) -> Block:
+        # On a narrow screen, the style sheet shows each cell below its label instead of the row of headings.
+        shown = (
+            element(f"{tag}.number" if column in table.numbers else tag, cell, data_label=column)
+            for column, cell in zip(table.columns, cells, strict=True)
+        )
+        return element("tr", shown)
+
+    body = element("tbody", (row("td", cells) for cells in table.rows))
+    return element("div.table", element("table", element("thead", row("th", table.columns)), body))
+
+
 def _read_asset(package: str, path: str) -> str:
     """Return the text of the file at `path` in the package `tenfold.<package>`."""
     return files(f"tenfold.{package}").joinpath(path).read_text(encoding="utf-8")
 
 
-def _render_heading(heading: Heading) -> Html:
+def _render_heading(heading: Heading) -> Block:
     """Return the box at the top of the page, with the verdict, its notes and the figures."""
     symbol = {"good": "✓", "warning": "?", "bad": "✕"}[heading.tone]
     figures = (element("div", element("dt", label), element("dd", value)) for label, value in heading.figures)
     account = [
-        (element("dt", label), element("dd", (element("p", line) for line in lines)))
+        (element("dt", capitalize(label)), element("dd", (element("p", line) for line in lines)))
         for label, lines in heading.account
     ]
     return element(
@@ -224,8 +280,9 @@ def _render_heading(heading: Heading) -> Html:
         element("span.verdict-symbol", symbol, aria_hidden="true"),
         element(
             "div",
-            element("h1", element("strong", f"{heading.verdict}."), " ", heading.sentence),
+            element("h1", element("strong", f"{capitalize(heading.verdict)}."), " ", heading.full_sentence),
             element("p.muted", heading.subject),
+            element("p.warning", heading.warning) if heading.warning else None,
             element("dl.account", account) if account else None,
             element("ul", (element("li", note) for note in heading.notes)) if heading.notes else None,
         ),

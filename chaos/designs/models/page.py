@@ -15,8 +15,8 @@ from typing import NamedTuple
 
 from tenfold.chaos.base.report.clock import shown_s
 from tenfold.chaos.base.report.markup import (
+    Block,
     Content,
-    Html,
     badge,
     details,
     element,
@@ -125,7 +125,7 @@ def write_history_page(path: Path, heading: Heading, run: Run) -> None:
     page.write(path, heading, history_sections(page, run))
 
 
-def history_sections(page: Page, run: Run, *, with_lapses: bool = True) -> list[Html]:
+def history_sections(page: Page, run: Run, *, with_lapses: bool = True) -> list[Block]:
     """Return the proofs of the violations, or without any the last lapses, and then the whole history."""
     axis = "The axis keeps the order of events, but is not to scale."
     sections = []
@@ -240,7 +240,7 @@ def _events(scene: _Scene) -> list[tuple[int, str]]:
     return events
 
 
-def _draw_scene(page: Page, run: Run, scene: _Scene, title: str) -> Html:
+def _draw_scene(page: Page, run: Run, scene: _Scene, title: str) -> Block:
     # In the simulator, events often have the same time. Their positions then keep them apart.
     moments = {(_start(op), op.invoked) for op in scene.operations}
     moments |= {(_end(op), op.completed) for op in scene.operations if op.completed is not None}
@@ -274,7 +274,7 @@ def _draw_scene(page: Page, run: Run, scene: _Scene, title: str) -> Html:
     )
 
 
-def _history_section(page: Page, run: Run) -> Html:
+def _history_section(page: Page, run: Run) -> Block:
     if not run.operations:
         return section("The history", "No operation was recorded.")
     culprits = [violation.operations[-1] for violation in run.violations]
@@ -374,7 +374,7 @@ def _without_overlaps(spans: list[Span]) -> list[list[Span]]:
     return rows
 
 
-def _operations_table(run: Run, operations: Sequence[Operation], culprits: Sequence[Operation | None]) -> Html:
+def _operations_table(run: Run, operations: Sequence[Operation], culprits: Sequence[Operation | None]) -> Block:
     def code(value: object) -> Content:
         return "" if value is None else element("code", shorten(repr(value), VALUE_CHARACTERS_MAX))
 

@@ -17,7 +17,8 @@ from typing import NamedTuple
 import msgspec
 
 from tenfold.chaos.base.outage import Outage
-from tenfold.chaos.base.report.markup import Html
+from tenfold.chaos.base.report.markup import Block
+from tenfold.chaos.base.report.markup import one_line as one_line
 from tenfold.chaos.base.report.page import Page
 from tenfold.chaos.base.situations import Situation
 from tenfold.chaos.base.verdicts import Verdict
@@ -144,7 +145,7 @@ class CheckResult:
     low_confidence_label: str = "low confidence"
     sections: Sections = lambda directory, progress: ()
     """Returns the checker's own sections of the report. By default there are none."""
-    page_sections: Callable[[Page], Iterable[Html]] = lambda page: ()
+    page_sections: Callable[[Page], Iterable[Block]] = lambda page: ()
     """The same for the HTML report."""
     faults_not_run: Sequence[str] = ()
     """Kinds of faults that were requested and never injected."""
@@ -305,12 +306,6 @@ def summary_figures(result: Result) -> list[tuple[str, object]]:
         ("faults", result.faults),
         ("seed", result.seed),
     ]
-
-
-def one_line(text: str) -> str:
-    """Return `text` with its line breaks and other unprintable characters written as Python escapes."""
-    # The slice removes the quotes that `repr` adds.
-    return "".join(character if character.isprintable() else repr(character)[1:-1] for character in text)
 
 
 def markdown_text(text: str) -> str:

@@ -15,8 +15,8 @@ import msgspec
 
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline, leaders_section
 from tenfold.chaos.base.report.markup import (
+    Block,
     Content,
-    Html,
     badge,
     details,
     element,
@@ -108,7 +108,7 @@ def write_experiment_report(path: Path, history: History, check: CheckResult, ti
     page.write(path, heading, sections)
 
 
-def summary_section(check: CheckResult, explanations: Sequence[Explanation]) -> Html:
+def summary_section(check: CheckResult, explanations: Sequence[Explanation]) -> Block:
     """Return what the terminal's last screen says: a row for each service, lock expiry, and the violations."""
     rows: list[list[Content]] = [
         [element("strong", row.service), badge(row.result, TONES.get(row.result, "muted")), row.guarantees, row.writes]
@@ -232,7 +232,7 @@ def _violations_section(
     check: CheckResult,
     witnesses: Sequence[Witness],
     recoveries: Sequence[Event],
-) -> Html | None:
+) -> Block | None:
     """Return a chart for each witness and the list of all violations, or None if there is no violation."""
     if not check.violations:
         return None
@@ -275,7 +275,7 @@ def _without_numbered_words(text: str) -> str:
     return " ".join(word for word in text.split() if not re.search(r"\d", word))
 
 
-def _run_section(header: Header, check: CheckResult) -> Html:
+def _run_section(header: Header, check: CheckResult) -> Block:
     """Return the commands that repeat the run and its check, and all figures of the checker."""
     skipped = header.options.get("skipped", {})  # the kinds of fault that could not be injected, with the reasons
     rows = [(label, str(value)) for label, value in check.figures]

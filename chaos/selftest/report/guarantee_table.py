@@ -4,7 +4,7 @@ import re
 from collections.abc import Sequence
 from itertools import chain, islice
 
-from tenfold.chaos.base.report.markup import Content, Html, badge, details, element, section, shorten, table
+from tenfold.chaos.base.report.markup import Block, Content, badge, details, element, section, shorten, table
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, GuaranteeResult
 from tenfold.chaos.selftest.checkers.result import one_line
 from tenfold.chaos.selftest.overlaps import WITHDRAWN
@@ -67,7 +67,7 @@ def align_columns(rows: Sequence[Sequence[str]]) -> list[str]:
     return ["  ".join(map(str.ljust, row, widths, strict=False)).rstrip() for row in rows]
 
 
-def guarantees_section(assessments: Sequence[Assessment]) -> Html:
+def guarantees_section(assessments: Sequence[Assessment]) -> Block:
     """Return a folded table for each service, for the HTML report. One with a violation is open."""
     tables = []
     for service, group in group_by_service(assessments).items():

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 
-from tenfold.chaos.base.report.markup import Html, omission, section, table
+from tenfold.chaos.base.report.markup import Block, omission, section, table
 from tenfold.chaos.selftest.checkers.result import CheckResult, markdown_table
 from tenfold.chaos.selftest.checkers.timeline import LockWait, WaitOutcome
 from tenfold.chaos.selftest.report.guarantee_table import align_columns
@@ -34,7 +34,7 @@ def lock_waits_markdown(check: CheckResult) -> Iterator[str]:
         yield from ["", f"## {TITLE}", "", INTRODUCTION, "", *markdown_table(COLUMNS, map(_row, waits))]
 
 
-def lock_waits_section(check: CheckResult) -> Html | None:
+def lock_waits_section(check: CheckResult) -> Block | None:
     waits = waits_of(check)
     rows = list(map(_row, waits[:PAGE_WAITS_MAX]))
     rest = omission(len(rows), len(waits), "waits")

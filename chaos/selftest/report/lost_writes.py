@@ -4,8 +4,8 @@ from collections import defaultdict
 from collections.abc import Sequence
 
 from tenfold.chaos.base.report.markup import (
+    Block,
     Content,
-    Html,
     details,
     element,
     format_count,
@@ -29,7 +29,7 @@ BAR_GAP_NS = 1_000_000_000
 LOST = LegendEntry("acknowledged, and then lost", "bad", emphasis=True)
 
 
-def lost_writes_section(page: Page, check: CheckResult, faults: Sequence[FaultPeriod]) -> Html | None:
+def lost_writes_section(page: Page, check: CheckResult, faults: Sequence[FaultPeriod]) -> Block | None:
     """Return a chart with a lane for each shard that lost writes, and their list, or None if none was lost.
 
     Some checks, such as probes, only count what was lost. The section says how many writes it therefore lacks.

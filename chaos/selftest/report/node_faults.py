@@ -10,7 +10,7 @@ from dataclasses import replace
 from types import MappingProxyType
 
 from tenfold.chaos.base.report.clock import shown_s
-from tenfold.chaos.base.report.markup import Html, format_count, format_duration, section
+from tenfold.chaos.base.report.markup import Block, format_count, format_duration, section
 from tenfold.chaos.base.report.page import Lane, LaneChart, LegendEntry, Page, Span
 from tenfold.chaos.nemesis.catalog import CLOSED_PORT_NOTE
 from tenfold.chaos.nemesis.effects import Effect
@@ -148,7 +148,7 @@ def describe_surrounding_faults(faults: Sequence[FaultPeriod], time_ns: int) -> 
     return f"The call ended at {_time(time_ns)}, {before}." + (f" Then came {_list(later)}." if later else "")
 
 
-def faults_section(page: Page, nodes: Iterable[str], faults: Sequence[FaultPeriod]) -> Html | None:
+def faults_section(page: Page, nodes: Iterable[str], faults: Sequence[FaultPeriod]) -> Block | None:
     """Return a chart with a lane for each node and a bar for each of its faults, or None if there was no fault."""
     if not faults:
         return None

@@ -5,8 +5,8 @@ from collections.abc import Sequence
 
 from tenfold.chaos.base.outage import Outage
 from tenfold.chaos.base.report.markup import (
+    Block,
     Content,
-    Html,
     details,
     element,
     format_duration,
@@ -38,7 +38,7 @@ ROWS_MAX = 500
 NOTE_CHARACTERS_MAX = 400
 
 
-def clients_section(page: Page, history: History) -> Html:
+def clients_section(page: Page, history: History) -> Block:
     series = client_series(history)
     charts = [
         LineChart("Requests per second", series.throughput, height=CHART_HEIGHT),
@@ -59,7 +59,7 @@ def clients_section(page: Page, history: History) -> Html:
     )
 
 
-def _explain_failures(history: History) -> Html | None:
+def _explain_failures(history: History) -> Block | None:
     """Return the most common errors of the requests that the chart draws as failed, or None if there are none."""
     failed = filter(has_failed if provokes_errors(history) else counts_as_failed, completed_requests(history))
     errors = Counter(request.error or "no error code" for request in failed)
@@ -72,7 +72,7 @@ def _explain_failures(history: History) -> Html | None:
     return element("p.muted", text)
 
 
-def outages_section(history: History, outages: Sequence[Outage]) -> Html | None:
+def outages_section(history: History, outages: Sequence[Outage]) -> Block | None:
     """Return a table of the outages, and the longest wait around each fault. Return None if there is neither."""
     by_fault = find_outages(history)
     if not outages and not by_fault:
@@ -87,7 +87,7 @@ def outages_section(history: History, outages: Sequence[Outage]) -> Html | None:
     )
 
 
-def _fault_tables(outages: Sequence[FaultOutage]) -> list[Html | None]:
+def _fault_tables(outages: Sequence[FaultOutage]) -> list[Block | None]:
     """Return a table by kind of fault, and a collapsed table of the individual faults."""
     scale_s = max(1.0, *(outage.longest_s for outage in outages))  # the outage that fills a whole bar
     kind_rows: list[list[Content]] = []

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from tenfold.chaos.base.report.markup import Html, details, format_count, format_time, omission, section, table
+from tenfold.chaos.base.report.markup import Block, details, format_count, format_time, omission, section, table
 from tenfold.chaos.base.report.page import Lane, LaneChart, LegendEntry, Mark, Page, Span
 from tenfold.chaos.selftest.checkers.cluster import COMPARED
 from tenfold.chaos.selftest.checkers.situations import LABELS, occurred_ns, situation_events
@@ -16,7 +16,7 @@ BAR_SHARE = 0.006
 """The width of an event's bar, as a share of the run."""
 
 
-def recoveries_section(page: Page, history: History) -> Html | None:
+def recoveries_section(page: Page, history: History) -> Block | None:
     """Return a chart with a row for each kind of situation, or None if none arose."""
     events = situation_events(history)
     if not events:
@@ -56,5 +56,5 @@ def recoveries_near(events: Sequence[Event], operations: Sequence[Operation]) ->
     return [event for event in of_shards if start_ns <= occurred_ns(event) <= end_ns][-NEARBY_EVENTS_MAX:]
 
 
-def events_table(events: Sequence[Event]) -> Html:
+def events_table(events: Sequence[Event]) -> Block:
     return table(["time", "on the nodes"], [(format_time(occurred_ns(event) / 1e9), event.note) for event in events])

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 
-from tenfold.chaos.base.report.markup import Html, section, table
+from tenfold.chaos.base.report.markup import Block, section, table
 from tenfold.chaos.nemesis.entry import KILL_HOLDER
 from tenfold.chaos.nemesis.schedules.timeline import LATE_S
 from tenfold.chaos.selftest.checkers.result import markdown_table, one_line
@@ -35,7 +35,7 @@ def timeline_markdown(history: History, faults: Sequence[TimedFault]) -> Iterato
         yield from ["", "## Timeline", "", _explain_clocks(history), "", *markdown_table(COLUMNS, _rows(faults))]
 
 
-def timeline_section(history: History, faults: Sequence[TimedFault]) -> Html | None:
+def timeline_section(history: History, faults: Sequence[TimedFault]) -> Block | None:
     return section("Timeline", _explain_clocks(history), table(COLUMNS, _rows(faults))) if faults else None
 
 

@@ -14,7 +14,7 @@ from bisect import bisect_left
 from collections.abc import Mapping, Sequence
 
 from tenfold.chaos.base.report.clock import shown_s
-from tenfold.chaos.base.report.markup import Content, Html, badge, details, element, omission, shorten, table
+from tenfold.chaos.base.report.markup import Block, Content, badge, details, element, omission, shorten, table
 from tenfold.chaos.base.report.page import FIRST_TONE, Lane, LaneChart, LegendEntry, Mark, Page, Span
 from tenfold.chaos.selftest.checkers.delivery import ACKNOWLEDGE, RECEIVE, RECEIVE_DEAD_LETTERS
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
@@ -54,7 +54,9 @@ COMPLETED = LegendEntry("completed", FIRST_TONE)
 UNKNOWN = LegendEntry("outcome unknown", "muted", dashed=True)
 
 
-def draw_witness(page: Page, witness: Witness, faults: Sequence[FaultPeriod], recoveries: Sequence[Event] = ()) -> Html:
+def draw_witness(
+    page: Page, witness: Witness, faults: Sequence[FaultPeriod], recoveries: Sequence[Event] = ()
+) -> Block:
     """Return the violation's sentence, a chart of its operations, and a table of their details.
 
     The chart is added to `page`, and shows the `faults` and the `recoveries`, such as snapshots, of its time.

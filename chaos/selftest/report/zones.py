@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import combinations
 from statistics import median
 
-from tenfold.chaos.base.report.markup import Html, element, format_count, format_duration, section, table
+from tenfold.chaos.base.report.markup import Block, element, format_count, format_duration, section, table
 from tenfold.chaos.base.report.page import LineChart, Page, Series
 from tenfold.chaos.selftest.checkers.result import markdown_table, markdown_text
 from tenfold.chaos.selftest.checkers.zones import (
@@ -63,10 +63,10 @@ def zones_markdown(zones: Zones, title: str = TITLE) -> Iterator[str]:
             yield from ["", note, "", *markdown_table(list(map(markdown_text, columns)), rows)]
 
 
-def zone_tables(zones: Zones) -> list[Html]:
+def zone_tables(zones: Zones) -> list[Block]:
     """Return the writes from each zone and the loss of each zone, with their headings and notes."""
 
-    def subsection(title: str, note: str, columns: Sequence[str], rows: list[list[str]]) -> list[Html]:
+    def subsection(title: str, note: str, columns: Sequence[str], rows: list[list[str]]) -> list[Block]:
         return [element("h3", title), table(columns, rows), element("p.muted", note)] if rows else []
 
     return [
@@ -75,7 +75,7 @@ def zone_tables(zones: Zones) -> list[Html]:
     ]
 
 
-def zones_section(page: Page, history: History, zones: Zones) -> Html | None:
+def zones_section(page: Page, history: History, zones: Zones) -> Block | None:
     if not zones:
         return None
     writes = writes_by_zone(history, find_losses(history))

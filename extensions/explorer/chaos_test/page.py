@@ -15,8 +15,8 @@ from typing import Literal
 
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline, leaders_section
 from tenfold.chaos.base.report.markup import (
+    Block,
     Content,
-    Html,
     badge,
     details,
     element,
@@ -161,7 +161,7 @@ def _http_figures(test: UserTest, http: HttpResult) -> list[tuple[str, str]]:
     return figures
 
 
-def _failure_section(run: ProcessRun, ids_to_highlight: Set[str]) -> Html:
+def _failure_section(run: ProcessRun, ids_to_highlight: Set[str]) -> Block:
     """Show the failed step's command and output, highlighting the ids that also occur in faulted requests."""
     introduction: Content = [
         element("code", shorten(run.command, COMMAND_CHARACTERS_MAX)),
@@ -170,7 +170,7 @@ def _failure_section(run: ProcessRun, ids_to_highlight: Set[str]) -> Html:
     return section(f"Output of {run.name}", introduction, _render_output(run, ids_to_highlight, OUTPUT_CHARACTERS_MAX))
 
 
-def _processes_section(page: Page, test: UserTest, ids_to_highlight: Set[str]) -> Html:
+def _processes_section(page: Page, test: UserTest, ids_to_highlight: Set[str]) -> Block:
     """Chart and list up to RUNS_MAX runs, preferring failed ones, with `ids_to_highlight` marked in their output."""
     runs = sorted(test.processes, key=lambda run: run.start_s)
     # If there are too many, those that failed and the latest ones matter most.
@@ -272,7 +272,7 @@ def _shorten_output(output: str, characters_max: int = OUTPUT_CHARACTERS_MAX) ->
     return f"{output[:head]}\n… {len(output) - characters_max:,} characters left out …\n{output[-tail:]}"
 
 
-def _repeat_section(test: UserTest) -> Html:
+def _repeat_section(test: UserTest) -> Block:
     """Return the command that repeats the test, its settings, and its schedule as an experiment file."""
     return section(
         "Repeat this test",

@@ -10,8 +10,8 @@ from collections import defaultdict
 from collections.abc import Sequence, Set
 
 from tenfold.chaos.base.report.markup import (
+    Block,
     Content,
-    Html,
     details,
     element,
     format_count,
@@ -70,7 +70,7 @@ def highlight(text: str, ids_to_highlight: Set[str]) -> Content:
     return [element("mark", part) if part in ids_to_highlight else part for part in WORD.split(text)]
 
 
-def faults_section(test: UserTest, ids_to_highlight: Set[str]) -> Html:
+def faults_section(test: UserTest, ids_to_highlight: Set[str]) -> Block:
     """Return one entry for each kind of fault. Those that hit a request with one of `ids_to_highlight` come first."""
     if not test.faults:
         return section("Faults", "No fault was injected.")
@@ -89,7 +89,7 @@ def faults_section(test: UserTest, ids_to_highlight: Set[str]) -> Html:
     return section("Faults", introduction, [_describe_kind(test, faults, ids_to_highlight) for faults in groups])
 
 
-def _describe_kind(test: UserTest, faults: Sequence[InjectedFault], ids_to_highlight: Set[str]) -> Html:
+def _describe_kind(test: UserTest, faults: Sequence[InjectedFault], ids_to_highlight: Set[str]) -> Block:
     """Return the entry for the faults of one kind: their meaning, the requests that they hit, and their periods."""
     kind, on_process = faults[0].kind, faults[0].on_process
     targets = ", ".join(sorted({fault.target for fault in faults}))

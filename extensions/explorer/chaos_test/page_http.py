@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from itertools import pairwise
 from math import ceil
 
-from tenfold.chaos.base.report.markup import Content, Html, badge, element, format_duration, omission, section, table
+from tenfold.chaos.base.report.markup import Block, Content, badge, element, format_duration, omission, section, table
 from tenfold.chaos.base.report.page import (
     DASHED,
     DOTTED,
@@ -37,7 +37,7 @@ PRIMARY = LegendEntry("the Postgres primary", "good")
 OUTAGES_MAX = 500
 
 
-def http_section(page: Page, test: UserTest, http: HttpResult) -> Html:
+def http_section(page: Page, test: UserTest, http: HttpResult) -> Block:
     steps = _Steps(http.records, test.origin_s)
     is_alone = len(http.measurements) == 1
     answered, failed, latency = [], [], []
@@ -122,7 +122,7 @@ def _outages_chart(page: Page, test: UserTest, measurements: Sequence[Measuremen
     return [element("h3", title), page.chart(LaneChart(title, lanes, legend))]
 
 
-def _expectations_table(http: HttpResult) -> Html | None:
+def _expectations_table(http: HttpResult) -> Block | None:
     rows: list[list[Content]] = []
     for comparison in http.comparisons:
         result = badge(comparison.result, RESULT_TONES[comparison.result])

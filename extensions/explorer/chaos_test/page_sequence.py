@@ -8,7 +8,7 @@ The diagram shows what happened, and does not prove that the fault caused the fa
 from collections.abc import Sequence, Set
 from typing import Literal, NamedTuple
 
-from tenfold.chaos.base.report.markup import Content, Html, element, format_duration, format_time, section, shorten
+from tenfold.chaos.base.report.markup import Block, Content, element, format_duration, format_time, section, shorten
 from tenfold.extensions.explorer.chaos_test.page_data import TracedRequest, UserTest
 from tenfold.extensions.explorer.chaos_test.page_faults import WORD, highlight
 
@@ -27,7 +27,7 @@ class _Row(NamedTuple):
     part: Literal["both", "request", "reply"]
 
 
-def sequences_section(test: UserTest, ids_to_highlight: Set[str]) -> Html | None:
+def sequences_section(test: UserTest, ids_to_highlight: Set[str]) -> Block | None:
     """Return a diagram for each of the first faulted requests that has one of `ids_to_highlight`, if there is any."""
     requests = sorted(test.traced, key=lambda request: request.start_s)
     hits = [request for request in requests if request.fault and _names_in(request, ids_to_highlight)]
@@ -75,7 +75,7 @@ def _rows(hit: TracedRequest, requests: Sequence[TracedRequest]) -> list[_Row]:
     return sorted(rows, key=lambda row: row.time_s)
 
 
-def _draw(hit: TracedRequest, requests: Sequence[TracedRequest], origin_s: float, names: Set[str]) -> Html:
+def _draw(hit: TracedRequest, requests: Sequence[TracedRequest], origin_s: float, names: Set[str]) -> Block:
     """Draw one diagram as a CSS grid, with the program in the middle. A lifeline lies on a line of the grid."""
     rows = _rows(hit, requests)
     *others, last = dict.fromkeys(request.protocol for request in requests)
@@ -96,7 +96,7 @@ def _draw(hit: TracedRequest, requests: Sequence[TracedRequest], origin_s: float
     return element("figure", element("figcaption", caption), element("div.sequence", cells, style=columns))
 
 
-def _arrows(row: _Row, origin_s: float, names: Set[str], *, points_right: bool) -> list[Html]:
+def _arrows(row: _Row, origin_s: float, names: Set[str], *, points_right: bool) -> list[Block]:
     """Return the arrow of a row's request, that of its reply, or both."""
     request = row.request
     outward, back = ("right", "left") if points_right else ("left", "right")

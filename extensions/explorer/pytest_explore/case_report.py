@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from tenfold.chaos.base.report.markup import render
+from tenfold.chaos.base.report.page import render
 from tenfold.extensions.explorer.explore.explaining.findings import Finding
 from tenfold.extensions.explorer.explore.exploration import Exploration
 from tenfold.extensions.explorer.explore.reporting.page import Replay, finding_content

@@ -19,6 +19,7 @@ from typing import Any, Literal, NamedTuple
 from urllib.parse import quote
 
 from tenfold.chaos.base.report.markup import (
+    Block,
     Content,
     Html,
     badge,
@@ -59,7 +60,7 @@ class _Entry(NamedTuple):
         return f"{self.level}-{self.number}"
 
     @property
-    def link(self) -> Html:
+    def link(self) -> Block:
         return element("a", self.title, href=f"#{self.anchor}")
 
 
@@ -115,12 +116,12 @@ def _sentence(text: str) -> str:
     return text[:1].upper() + text[1:] + ("" if text.endswith((".", "…")) else ".")
 
 
-def _overview_section(entries: Sequence[_Entry]) -> Html:
+def _overview_section(entries: Sequence[_Entry]) -> Block:
     rows = [(entry.link, shorten(entry.fields["headline"], TEXT_CHARACTERS_MAX)) for entry in entries]
     return section("What was found", "One entry for each cause, the worst first.", table(("Entry", "Cause"), rows))
 
 
-def _entry_section(entry: _Entry) -> Html:
+def _entry_section(entry: _Entry) -> Block:
     fields = entry.fields
     part = Html(Path(fields["replay"]).with_suffix(PART_SUFFIX).read_text(encoding="utf-8"))
     others = element("ul", (element("li", element("code", test)) for test in fields["also_in"][:ROWS_MAX]))
@@ -131,7 +132,7 @@ def _entry_section(entry: _Entry) -> Html:
     return element("div", body, id=entry.anchor)
 
 
-def _routes_section(suite: Document, entries: Sequence[_Entry]) -> Html | None:
+def _routes_section(suite: Document, entries: Sequence[_Entry]) -> Block | None:
     test_counts = Counter(route for test in suite["tests"] for route in test["routes"])
     reasons = suite["unjudged_races"]
     unraced = {*suite["unraced_routes"], *reasons}
@@ -149,7 +150,7 @@ def _routes_section(suite: Document, entries: Sequence[_Entry]) -> Html | None:
     return _table_section("Routes that write", introduction, ("Route", "Races", "Entries", "Reason", "Tests"), rows)
 
 
-def _pairs_section(pairs: Sequence[Document]) -> Html | None:
+def _pairs_section(pairs: Sequence[Document]) -> Block | None:
     rows: list[list[Content]] = []
     for pair in pairs:
         if not pair["judged"]:
@@ -165,13 +166,13 @@ def _pairs_section(pairs: Sequence[Document]) -> Html | None:
     return _table_section("Conflicting routes", introduction, ("Route", "With", "Met", "Plans tried", "Reason"), rows)
 
 
-def _harmless_section(races: Sequence[Document]) -> Html | None:
+def _harmless_section(races: Sequence[Document]) -> Block | None:
     rows = dict.fromkeys((", ".join(race["routes"]), race["summary"]) for race in races)
     introduction = "These differ from a serial order, but leave the stored data right."
     return _table_section("Minor races", introduction, ("Routes", "Difference"), list(rows))
 
 
-def _sites_section(tests: Sequence[Document]) -> Html | None:
+def _sites_section(tests: Sequence[Document]) -> Block | None:
     test_counts = Counter(site for test in tests for site in test["sites"])
     disturbed = {site for test in tests for site, is_disturbed in test["sites"].items() if is_disturbed}
     rows: list[list[Content]] = [
@@ -182,7 +183,7 @@ def _sites_section(tests: Sequence[Document]) -> Html | None:
     return _table_section("Request sites", introduction, ("Site", "Got a fault", "Tests"), rows)
 
 
-def _excused_section(excuses: Sequence[Document]) -> Html | None:
+def _excused_section(excuses: Sequence[Document]) -> Block | None:
     rows: list[list[Content]] = [
         [element("code", excuse["rule"]), element("code", excuse["test"]), excuse["plan"], excuse["evidence"]]
         for excuse in excuses
@@ -194,8 +195,8 @@ def _excused_section(excuses: Sequence[Document]) -> Html | None:
     )
 
 
-def _tests_section(tests: Sequence[Document], directory: Path) -> Html:
-    def lists() -> Iterator[Html]:
+def _tests_section(tests: Sequence[Document], directory: Path) -> Block:
+    def lists() -> Iterator[Block]:
         for status, text in STATUS_TEXTS.items():
             rows = [_test_row(test, directory) for test in tests if test["status"] == status]
             if rows:
@@ -218,7 +219,7 @@ def _test_row(test: Document, directory: Path) -> list[Content]:
 
 def _table_section(
     title: str, introduction: str, columns: Sequence[str], rows: Sequence[Sequence[Content]]
-) -> Html | None:
+) -> Block | None:
     """Return a section with one table, or None if it has no rows."""
     return section(title, introduction, _limited_table(columns, rows)) if rows else None
 

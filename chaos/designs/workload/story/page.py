@@ -3,7 +3,7 @@
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 
-from tenfold.chaos.base.report.markup import Content, Html, details, element, section, shorten
+from tenfold.chaos.base.report.markup import Block, Content, details, element, section, shorten
 from tenfold.chaos.base.report.page import Page
 from tenfold.chaos.designs.models.page import Run, history_sections
 from tenfold.chaos.designs.workload.story.clues import Clue
@@ -21,7 +21,7 @@ INTRODUCTION = (
 )
 
 
-def workload_sections(page: Page, history: History, run: Run) -> list[Html]:
+def workload_sections(page: Page, history: History, run: Run) -> list[Block]:
     """Return the story of a violation with its code, if there is one, and then the recorded operations."""
     story = tell_story(history, run)
     if story is None:
@@ -35,7 +35,7 @@ def workload_sections(page: Page, history: History, run: Run) -> list[Html]:
     ]
 
 
-def _draw(story: Story) -> Html:
+def _draw(story: Story) -> Block:
     clients = {entry.actor for entry in story.entries if entry.actor.startswith("client")}
     columns = sorted(clients, key=lambda name: (len(name), name)) or [""]
     head = element("tr", element("th"), element("th", "time"), (element("th", name) for name in columns))
@@ -51,7 +51,7 @@ def _draw(story: Story) -> Html:
     return element("div.story", element("table", element("thead", head), element("tbody", rows)))
 
 
-def _draw_cells(story: Story, entry: Entry, columns: Sequence[str]) -> Iterator[Html]:
+def _draw_cells(story: Story, entry: Entry, columns: Sequence[str]) -> Iterator[Block]:
     clues = story.clues if entry.code else ()
     code = element("mark", entry.code) if entry.is_named else _mark(entry.code, clues)
     box = element(
@@ -78,7 +78,7 @@ def _mark(text: str, clues: Sequence[Clue]) -> Iterator[Content]:
     yield text[position:]
 
 
-def _list_sources(story: Story, sources: Mapping[str, str]) -> Iterator[Html]:
+def _list_sources(story: Story, sources: Mapping[str, str]) -> Iterator[Block]:
     rows_by_line: dict[str, list[str]] = defaultdict(list)
     for row, entry in enumerate(story.entries, 1):
         for line in entry.lines:

@@ -3,7 +3,7 @@
 from pathlib import Path
 from typing import Literal
 
-from tenfold.chaos.base.report.markup import Content, Html, badge, element, format_time, omission, section, shorten
+from tenfold.chaos.base.report.markup import Block, Content, badge, element, format_time, omission, section, shorten
 from tenfold.chaos.base.report.page import Heading, Page
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.bugs.catalogue import CATALOGUE
@@ -94,7 +94,7 @@ def _build_heading(result: SeedResult, shards: list[ShardSteps], command: str) -
     )
 
 
-def _render_lesson(bug: str, result: SeedResult) -> Html | None:
+def _render_lesson(bug: str, result: SeedResult) -> Block | None:
     """Return what the planted bug does wrong and, if it has a lesson, why Raft has the rule that it removes."""
     if not bug:
         return None
@@ -114,14 +114,14 @@ def _render_lesson(bug: str, result: SeedResult) -> Html | None:
     )
 
 
-def _render_player(widget: Html, result: SeedResult, shards: list[ShardSteps]) -> Html:
+def _render_player(widget: Block, result: SeedResult, shards: list[ShardSteps]) -> Block:
     introduction = "Press Play, move the slider, or use the arrow keys. Each shard is a Raft group of its own."
     if result.verdict != Verdict.OK and all(steps.violation is None for steps in shards):
         introduction += " This verdict belongs to no single step of Raft, so the page opens at the end of the run."
     return section("Step through the run", introduction, widget)
 
 
-def _render_elections(steps: ShardSteps, share: float) -> Html:
+def _render_elections(steps: ShardSteps, share: float) -> Block:
     """Return a shard's latest elections. The script shows only those of the selected shard."""
     elections = list(steps.elections)[-int(ELECTIONS_MAX * share) - 1 :]
     card = section(
@@ -134,7 +134,7 @@ def _render_elections(steps: ShardSteps, share: float) -> Html:
     return element("div", card, data_shard=str(steps.shard))
 
 
-def _render_election(election: Election) -> Html:
+def _render_election(election: Election) -> Block:
     outcome = badge(election.outcome or "undecided", "good" if election.is_won else "muted")
     button = element("button", f"Show at {election.time_s:.3f} s", type="button", data_step=str(election.step))
     return element(

@@ -17,7 +17,7 @@ In a race between HTTP requests, each of the two has a lifeline of its own, and 
 from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
-from tenfold.chaos.base.report.markup import Content, Html, badge, element, format_count, shorten
+from tenfold.chaos.base.report.markup import Block, Content, badge, element, format_count, shorten
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.extensions.explorer.explore.explaining.findings import Finding
 from tenfold.extensions.explorer.explore.sentences import describe_result, fault_clause
@@ -46,7 +46,7 @@ class Lifeline(NamedTuple):
     """Whether it sends requests. An actor may have the same name as a service."""
 
 
-def diagrams(finding: Finding) -> Html:
+def diagrams(finding: Finding) -> Block:
     """Return the failed run beside the same part of a clean run. The steps of the cause have their numbers."""
     trace, clean = finding.evidence.run.trace, finding.clean.latest
     steps = {step.request: number for number, step in enumerate(finding.diagnosis.steps, 1)}
@@ -161,7 +161,7 @@ def _lifelines(rows: Sequence[Row]) -> list[Lifeline]:
     return [first_actor, *services, *other_actors]
 
 
-def _draw(title: str, rows: Sequence[Row], steps: Mapping[Request, int]) -> Html:
+def _draw(title: str, rows: Sequence[Row], steps: Mapping[Request, int]) -> Block:
     """Draw one diagram. `steps` has the number of each request that is a step of the cause.
 
     The grid has two columns between neighbouring lifelines, so these lie on its even lines. Its first row has the
@@ -188,7 +188,7 @@ def _draw(title: str, rows: Sequence[Row], steps: Mapping[Request, int]) -> Html
     return element("figure", element("figcaption", title), element("div.sequence", cells, style=columns))
 
 
-def _exchange(request: Request, row: int, sender_line: int, service_line: int, step: int | None) -> Html:
+def _exchange(request: Request, row: int, sender_line: int, service_line: int, step: int | None) -> Block:
     """Draw a request and its reply as two arrows."""
     attempt = f" (attempt {request.attempt})" if request.attempt > 1 else ""
     label: Content = [

@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Literal, NamedTuple
 
 from tenfold.chaos.base.report.markup import (
+    Block,
     Content,
-    Html,
     badge,
     details,
     element,
@@ -100,7 +100,7 @@ def _heading(name: str, exploration: Exploration) -> Heading:
     )
 
 
-def finding_section(title: str, finding: Finding, replay: Replay) -> Html:
+def finding_section(title: str, finding: Finding, replay: Replay) -> Block:
     return section(title, "", finding_content(finding, replay))
 
 
@@ -135,7 +135,7 @@ def finding_content(finding: Finding, replay: Replay) -> Content:
     )
 
 
-def _numbered(sentences: Sequence[str]) -> Html:
+def _numbered(sentences: Sequence[str]) -> Block:
     return element("ol", (element("li", _with_code(sentence)) for sentence in sentences))
 
 
@@ -147,7 +147,7 @@ def _with_code(sentence: str) -> Content:
     return [element("code", part) if position % 2 else part for position, part in enumerate(parts)]
 
 
-def _outputs(run: Run) -> list[Html]:
+def _outputs(run: Run) -> list[Block]:
     """Return the end of each command's output. That of the failed command is open."""
     return [
         details(
@@ -160,7 +160,7 @@ def _outputs(run: Run) -> list[Html]:
     ]
 
 
-def coverage_section(title: str, exploration: Exploration) -> Html:
+def coverage_section(title: str, exploration: Exploration) -> Block:
     """Return the table of what was tried. A shape that no clean run has was sent only after a fault."""
     cells = exploration.coverage.cells
     counts = {shape: calls.count for run in exploration.clean for shape, calls in run.trace.shapes.items()}
@@ -186,7 +186,7 @@ def coverage_section(title: str, exploration: Exploration) -> Html:
     )
 
 
-def _cell(results: Counter[Result]) -> Html | str:
+def _cell(results: Counter[Result]) -> Block | str:
     """Return "tried/planned" for one shape and one kind of fault, in the colour of its worst result."""
     tried, planned = count_tried(results), count_planned(results)
     if not planned:
@@ -203,7 +203,7 @@ def _cell(results: Counter[Result]) -> Html | str:
     return element("span", badge(f"{tried:,}/{planned:,}", tone), title=breakdown)
 
 
-def _other_races_section(exploration: Exploration) -> Html:
+def _other_races_section(exploration: Exploration) -> Block:
     rows = [(", ".join(entry.routes), "minor", entry.summary) for entry in exploration.race_notes]
     rows += [(routes, "not judged", as_sentence(reason)) for routes, reason in exploration.unjudged.items()]
     return section(
@@ -214,7 +214,7 @@ def _other_races_section(exploration: Exploration) -> Html:
     )
 
 
-def _excused_section(exploration: Exploration) -> Html:
+def _excused_section(exploration: Exploration) -> Block:
     entries = list(exploration.excused.values())
     rows = [
         (element("code", entry.excuse.rule), entry.excuse.subject, entry.excuse.evidence, entry.plan, entry.count)
@@ -228,7 +228,7 @@ def _excused_section(exploration: Exploration) -> Html:
     )
 
 
-def _gave_up_section(exploration: Exploration) -> Html:
+def _gave_up_section(exploration: Exploration) -> Block:
     rows = [(describe_plan(plan), reason) for plan, reason in exploration.gave_up.items()]
     if exploration.is_of_test:
         advice = "Only half-done work and doubled writes count then. --tenfold-strict"

@@ -8,8 +8,7 @@ from pathlib import Path
 import pytest
 
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
-from tenfold.chaos.base.report.markup import render
-from tenfold.chaos.base.report.page import Page
+from tenfold.chaos.base.report.page import Page, render
 from tenfold.chaos.designs.models.page import WORDINGS
 from tenfold.chaos.designs.workload.accesses import find_accesses
 from tenfold.chaos.designs.workload.checker import check_history

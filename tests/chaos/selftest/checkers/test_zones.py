@@ -4,8 +4,7 @@ import io
 
 import msgspec
 
-from tenfold.chaos.base.report.markup import render
-from tenfold.chaos.base.report.page import Page
+from tenfold.chaos.base.report.page import Page, render
 from tenfold.chaos.selftest.checkers.leaders import Interval
 from tenfold.chaos.selftest.checkers.outage_causes import explain_outages
 from tenfold.chaos.selftest.checkers.outage_evidence import OutageEvidence

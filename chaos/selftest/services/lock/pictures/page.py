@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from tenfold.chaos.base.report.markup import Html, details, element, format_duration, format_time, omission, section
+from tenfold.chaos.base.report.markup import Block, details, element, format_duration, format_time, omission, section
 from tenfold.chaos.base.report.page import FIRST_TONE, Lane, LaneChart, LegendEntry, Page, Span
 from tenfold.chaos.selftest.history import NEVER_NS, History, Operation
 from tenfold.chaos.selftest.services.lock.checks.expiry import Expiry, find_end_ns, find_start_ns, last_renewal_ns
@@ -36,7 +36,7 @@ class Takeover(NamedTuple):
     refused: list[Operation]
 
 
-def draw_locks(findings: Findings, history: History, page: Page) -> list[Html]:
+def draw_locks(findings: Findings, history: History, page: Page) -> list[Block]:
     """Return the page's section on locks, or nothing if no lock was granted."""
     return [_Picture(findings, history, page).draw()] if findings.acquisitions else []
 
@@ -54,7 +54,7 @@ class _Picture:
             if call.f == "put" and (call.type == "ok" or call.error == "STALE_TOKEN"):
                 self._writes[call.lock_request.name, call.lock_request.token].append(call)
 
-    def draw(self) -> Html:
+    def draw(self) -> Block:
         takeovers = sorted(self._find_takeovers(), key=lambda case: case.expiry.ended_ns - case.expiry.due_ns)
         kinds = {
             "A holder is killed, and its lock passes on": [case for case in takeovers if case.killed_ns],
@@ -86,7 +86,7 @@ class _Picture:
         killed_ns = self._killed_ns.get(holder_process_of(hold.call), NEVER_NS)
         return killed_ns if killed_ns < until_ns else None
 
-    def _draw_takeover(self, title: str, takeover: Takeover) -> Html:
+    def _draw_takeover(self, title: str, takeover: Takeover) -> Block:
         expiry, successor, killed_ns, refused = takeover
         hold = expiry.hold
         start_s = max(0.0, find_start_ns(self._evidence, hold) / 1e9 - MARGIN_S)
@@ -149,7 +149,7 @@ class _Picture:
             Span(due_ns / 1e9, end_ns / 1e9, overdue, "bad", f"{holder}: {overdue} after the TTL", dashed=True),
         ]
 
-    def _draw_all(self) -> Html:
+    def _draw_all(self) -> Block:
         """Return a chart with the locks that have a violation first, and then those with an expiry."""
         violated = {violation.subject for violation in self._findings.violations}
         expired = {expiry.hold.name for expiry in self._findings.expiries}

@@ -1,7 +1,6 @@
 """The page's picture of a lease."""
 
-from tenfold.chaos.base.report.markup import render
-from tenfold.chaos.base.report.page import Page
+from tenfold.chaos.base.report.page import Page, render
 from tenfold.chaos.selftest.history import parse_history
 from tenfold.chaos.selftest.services.lock.pictures.page import draw_locks
 from tests.chaos.selftest.services.lock.script import Script
