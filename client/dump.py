@@ -1,6 +1,6 @@
 """Reads the data of every service as plain records, which two runs of a program can be compared by.
 
-docs/internals/dump.md lists the records of each service.
+docs/internals/backup.md lists the records of each service.
 """
 
 import asyncio

@@ -2,7 +2,7 @@
 
 A transfer has no fixed duration, because a link can have any speed. It *advances* whenever a further part has arrived
 or was accepted, and it has *stalled* once it has not advanced for its timeout. Time in which nothing is awaited does
-not count. See docs/internals/health.md.
+not count. See docs/internals/placement.md.
 """
 
 import asyncio

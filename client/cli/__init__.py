@@ -1,4 +1,4 @@
-"""The `tenfold` command line, built on Typer. See docs/internals/command-line.md.
+"""The `tenfold` command line, built on Typer. See docs/internals/client.md.
 
 `command.py` turns functions into commands, and `output.py` prints results and maps errors to exit codes. The commands
 themselves are in `cluster/` (`tenfold up`, `tenfold status`, ...) and `commands/` (`tenfold kv ...`, one package per

@@ -5,7 +5,7 @@ A shard reports such locks only when a request meets them, so other requests do 
 - A read asks for the transaction's decision. After a commit, it has the intent applied and reads again.
 - A write is refused. It waits until the intent is resolved, aborts a transaction that stays undecided, and is resent.
 
-See docs/internals/transactions.md.
+See docs/internals/shard-database.md.
 """
 
 from collections.abc import Collection, Sequence

@@ -1,4 +1,4 @@
-"""Message queues, available as `client.queue`. See docs/internals/queues.md.
+"""Message queues, available as `client.queue`. See docs/internals/shard-database.md.
 
 - `operations`, `state`, `arguments`: the public data types and the validation of arguments.
 - `partitions`: routing to the partitions of a queue.

@@ -1,1 +1,1 @@
-"""Access control: rights, grants and named credentials. See docs/internals/access.md."""
+"""Access control: rights, grants and named credentials. See docs/internals/security.md."""

@@ -1,4 +1,4 @@
-"""Ask a running cluster to empty all its services, and wait for it. See docs/internals/reset.md."""
+"""Ask a running cluster to empty all its services, and wait for it. See docs/internals/backup.md."""
 
 import asyncio
 import math

@@ -1,4 +1,4 @@
-"""Save the data of a running one-node cluster once, and restore it many times. See docs/internals/snapshots.md."""
+"""Save the data of a running one-node cluster once, and restore it many times. See docs/internals/backup.md."""
 
 import secrets
 import shutil

@@ -1,1 +1,1 @@
-"""Polls the nodes of a cluster, and turns their counters and events into samples. See docs/internals/metrics.md."""
+"""Polls the nodes of a cluster, and turns their counters and events into samples. See docs/internals/client.md."""

@@ -1,1 +1,1 @@
-"""A node's copy of the named credentials, and the checks of native requests. See docs/internals/access.md."""
+"""A node's copy of the named credentials, and the checks of native requests. See docs/internals/security.md."""

@@ -1,6 +1,6 @@
 """What the module `dump.py` of an engine or a protocol reads from, and how it makes values plain.
 
-Such a module defines `async def dump(source: DumpSource) -> AsyncIterator[Record]`. See docs/internals/dump.md.
+Such a module defines `async def dump(source: DumpSource) -> AsyncIterator[Record]`. See docs/internals/backup.md.
 """
 
 import math

@@ -1,4 +1,4 @@
-"""What a client holds until a timeout, such as a received message or a lease. See docs/internals/holdings.md.
+"""What a client holds until a timeout, such as a received message or a lease. See docs/internals/protocols.md.
 
 Each engine has the functions that end its *holdings* early. Such a function has the effect of the timeout, and returns
 whether the client still had the holding. If not, it changes nothing.

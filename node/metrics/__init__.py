@@ -1,1 +1,1 @@
-"""A node's counters, recent events and health checks. See docs/internals/metrics.md."""
+"""A node's counters, recent events and health checks. See docs/internals/client.md."""

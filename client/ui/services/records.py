@@ -1,6 +1,6 @@
 """The dashboard's pages for the services that have none of their own, made from the records of their dumps.
 
-A *resource* is a collection, a table, a topic or the like. docs/internals/dump.md lists the records of each service.
+A *resource* is a collection, a table, a topic or the like. docs/internals/backup.md lists the records of each service.
 """
 
 from dataclasses import dataclass

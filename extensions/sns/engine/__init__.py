@@ -1,1 +1,1 @@
-"""Topics that fan out to queues through the shard's outbox. See docs/internals/queues.md."""
+"""Topics that fan out to queues through the shard's outbox. See docs/internals/shard-database.md."""

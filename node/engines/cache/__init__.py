@@ -1,4 +1,4 @@
-"""The engine that runs the commands of the Redis protocol. docs/internals/redis.md explains how it works.
+"""The engine that runs the commands of the Redis protocol. docs/internals/cache.md explains how it works.
 
 A *database* is one of Redis's numbered databases, and a *keyspace* holds the keys of one shard in one database.
 

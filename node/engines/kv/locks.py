@@ -2,7 +2,7 @@
 
 The shard database stores a transaction's intent, but only its leader runs SQL. The log entry that prepares or resolves
 a transaction therefore also tells the key-value state machine, so that every replica knows the same locks at the same
-place in the log. See docs/internals/transactions.md.
+place in the log. See docs/internals/shard-database.md.
 
 The view has one pair for each such transaction: "l" + its ID -> `KvLock`.
 """

@@ -1,4 +1,4 @@
-"""The queue engine: at-least-once message queues in a shard's SQLite database. See docs/internals/queues.md.
+"""The queue engine: at-least-once message queues in a shard's SQLite database. See docs/internals/shard-database.md.
 
 - `store`: the operations and queries, and the entry point for the database.
 - `receive`: one RECEIVE operation, including the move to a dead-letter queue.

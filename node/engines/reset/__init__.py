@@ -1,4 +1,4 @@
-"""`tenfold reset`: empties every service of a running cluster. See docs/internals/reset.md.
+"""`tenfold reset`: empties every service of a running cluster. See docs/internals/backup.md.
 
 background.py  the RPC service, and the tasks that follow the shard map
 preparation.py the metadata leader's side: writes are refused before a reset begins

@@ -1,4 +1,4 @@
-"""Finds out whether a node holds any of the users' data, without reading it. See docs/internals/dump.md.
+"""Finds out whether a node holds any of the users' data, without reading it. See docs/internals/backup.md.
 
 It asks whatever a reset empties: the state machines, the stores of the shard database, and the reset hooks. A service
 that does not say which of its rows are data has all of them counted, so a new one is covered without any code.

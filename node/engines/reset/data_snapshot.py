@@ -1,4 +1,4 @@
-"""A snapshot of all data of a one-node cluster, kept in the node's memory. See docs/internals/snapshots.md.
+"""A snapshot of all data of a one-node cluster, kept in the node's memory. See docs/internals/backup.md.
 
 A restore is a reset with one more step, which writes the saved rows back with ordinary log entries.
 """

@@ -1,4 +1,4 @@
-"""What the module `snapshot.py` of an engine reads from. See docs/internals/snapshots.md.
+"""What the module `snapshot.py` of an engine reads from. See docs/internals/backup.md.
 
 Such a module defines `survey(shard: ShardSurvey) -> None`. It reports the data that changes by itself, and saves the
 rows of its state machine if it has one. The tables of the shard database are saved without its help.

@@ -1,4 +1,4 @@
-"""The `Dump` RPC service, which collects the records of the engines and protocols. See docs/internals/dump.md."""
+"""The `Dump` RPC service, which collects the records of the engines and protocols. See docs/internals/backup.md."""
 
 import asyncio
 from collections import Counter

@@ -1,4 +1,4 @@
 """What all replicated state machines share: their interface, the applier, sessions, fences and the change feed.
 
-Nothing here uses a clock, randomness or I/O. See docs/internals/state-machines.md.
+Nothing here uses a clock, randomness or I/O. See docs/internals/replication.md.
 """

@@ -117,7 +117,7 @@ class ReadAheadMachine(Protocol):
 
 
 class RestorableMachine(StateMachine, Protocol):
-    """A state machine whose rows a snapshot of the cluster's data holds (see docs/internals/snapshots.md)."""
+    """A state machine whose rows a snapshot of the cluster's data holds (see docs/internals/backup.md)."""
 
     def restore(self, rows: RestoredRows, stamp: Stamp, view: View) -> None:
         """Write a batch of the snapshot's rows, after a wipe."""

@@ -1,4 +1,4 @@
-"""Helpers with which state machines delete their data when the cluster is reset (see docs/internals/reset.md).
+"""Helpers with which state machines delete their data when the cluster is reset (see docs/internals/backup.md).
 
 A *wipe* empties one shard. It takes as many log entries as it needs. Each deletes a limited batch, so that no entry
 stalls the node. Resets are numbered, and each wipes every shard twice, in two *passes*. A *mark* identifies one pass of

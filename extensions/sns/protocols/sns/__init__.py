@@ -1,4 +1,4 @@
-"""The SNS protocol: topics that fan out to queues. See docs/internals/queues.md.
+"""The SNS protocol: topics that fan out to queues. See docs/internals/shard-database.md.
 
 - `service` is the entry point, and has the operations that publish.
 - `management` has the operations on topics and subscriptions.

@@ -1,4 +1,4 @@
-"""The SQS protocol (JSON 1.0), implemented with Tenfold's own queue client. See docs/internals/queues.md.
+"""The SQS protocol (JSON 1.0), implemented with Tenfold's own queue client. See docs/internals/shard-database.md.
 
 - `service` is the entry point, and has the operations on messages.
 - `queues` has the operations on queues, and `redrive` the message move tasks.
