@@ -8,7 +8,7 @@ TITLES_AND_PAGES = {
     "sns": ("SNS", "topics"),
     "dynamodb": ("DynamoDB", "items"),
     "s3": ("S3", "blobs"),
-    "gcs": ("Cloud Storage", "gcs"),
+    "gcs": ("Cloud Storage", "buckets"),
     "graph": ("Cypher", "graph"),
     "elasticsearch": ("Elasticsearch", "search"),
     "kafka": ("Kafka", "streams"),

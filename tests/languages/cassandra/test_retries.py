@@ -1,6 +1,6 @@
 """What Cassandra's drivers do by default when a write has run and its reply is lost.
 
-docs/services/cassandra.md has the table.
+docs/services/cassandra.md describes the results.
 
 Tenfold shows drivers one host. To observe what they do in production, these tests can make it describe a second one.
 """
