@@ -19,7 +19,7 @@ from tests.tidy.command_lines import parse
 
 COMMAND = re.compile(r"^(?: {4})?tenfold (.+?)(?: +#.*| {3,}.*)?$", re.MULTILINE)
 """A command line without its trailing comment or explanation."""
-ALONE_PAGES = frozenset({"docs/guides/failover.md", "docs/guides/ci.md"})
+ALONE_PAGES = frozenset({"docs/guides/chaos-test.md"})
 """Pages whose examples must keep a rate, or expect the verdict ok."""
 
 

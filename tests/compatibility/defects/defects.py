@@ -1,4 +1,4 @@
-"""The programs of docs/reference/defects.md: `python defects.py NAME` runs one, and the name `check` judges it.
+"""Defects that a lost reply causes in libraries: `python defects.py NAME` runs one, and the name `check` judges it.
 
 Each returns what is wrong, or nothing. It works on a name of its own, so runs can share a server that is never emptied.
 """

@@ -1,4 +1,4 @@
-"""The tests of docs/guides/test-runners.md pass with the commands that it shows, and fail once their fix is removed."""
+"""The tests of docs/guides/pytest.md pass with the commands that it shows, and fail once their fix is removed."""
 
 import re
 import shutil
@@ -12,7 +12,7 @@ import pytest
 from tests.languages.programs import SOURCES, built
 from tests.process.command import REPOSITORY
 
-PAGE = REPOSITORY / "docs/guides/test-runners.md"
+PAGE = REPOSITORY / "docs/guides/pytest.md"
 FIX = " on conflict do nothing"
 TIMEOUT_S = 600
 
