@@ -1,4 +1,4 @@
-"""An entry of `dependencies` in an experiment file. docs/guides/dependencies.md describes the fields."""
+"""An entry of `dependencies` in an experiment file. docs/guides/explore.md describes the fields."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -1,4 +1,4 @@
-"""Keep a user's program away from the servers of the user's own host. docs/guides/isolation.md is the manual.
+"""Keep a user's program away from the servers of the user's own host. See docs/reference/test-environment.md.
 
 A *host server* is a process outside Tenfold that listens where a client looks by default: on a standard port such as
 6379, on a *further port* that the user has named with `--port`, or on a default Unix socket. A program under test that

@@ -1,4 +1,4 @@
-"""`--against` confirms docs/reference/defects.md, and a finding for each kind of AWS request."""
+"""`--against` confirms the defects of this folder, and a finding for each kind of AWS request."""
 
 import json
 import os

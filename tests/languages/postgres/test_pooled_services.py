@@ -1,6 +1,6 @@
 """Services with the default settings of three connection pools recover from a failover, and lose nothing.
 
-`-s` shows the figures that docs/guides/failover.md reports.
+`-s` shows the errors and the time to recover of each service.
 """
 
 import json

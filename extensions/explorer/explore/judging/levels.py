@@ -1,6 +1,6 @@
 """How much attention an entry of a report deserves.
 
-Any fault can lead to a finding. The lower levels grade races between HTTP requests, as docs/guides/request-races.md
+Any fault can lead to a finding. The lower levels grade races between HTTP requests, as docs/reference/exploration.md
 lists, and the work that a test leaves half done.
 """
 

@@ -2,7 +2,7 @@
 
 This is serial equivalence, as RaceDB checks it (Chen, Kwon and Lee, IEEE S&P 2025), with one allowance: a correct
 application may refuse the loser of a race in a way that no serial order shows. `RULES` has the rows of the table in
-docs/guides/request-races.md. The first rule that applies decides, and an outcome to which none applies is wrong.
+docs/reference/exploration.md. The first rule that applies decides, and an outcome to which none applies is wrong.
 
 For example, a coupon is redeemed twice. A alone gives 200 and one credit. A then B gives 200, 409 and one credit.
 

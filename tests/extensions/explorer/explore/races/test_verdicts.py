@@ -1,4 +1,4 @@
-"""Each row of the table in docs/guides/request-races.md, with a correct application and the nearest bug."""
+"""Each row of the table in docs/reference/exploration.md, with a correct application and the nearest bug."""
 
 import asyncio
 import itertools
