@@ -87,7 +87,7 @@ def check(
     """Check the history of an experiment again, or that of your own system.
 
     The verdict and the exit codes are the same as for `tenfold chaos run`. A search that reaches a limit gives the
-    verdict unknown. `tenfold docs workload-files` describes the models and the format.
+    verdict unknown. `tenfold docs reference/workload-files` describes the models and the format.
     """
     from tenfold.chaos import check_command
     from tenfold.chaos.designs.models.check import DEFAULT_LIMITS, MIB, Limits
