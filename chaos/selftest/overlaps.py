@@ -12,7 +12,7 @@ import msgspec
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, GuaranteeResult
 from tenfold.chaos.selftest.service import CORE_SERVICES, load_service, service_of
 
-OF_WHOLE_SERVICE = frozenset({"fault-transparent", "long-calls"})
+OF_WHOLE_SERVICE = frozenset({"conforms", "fault-transparent", "long-calls"})
 """These compare the results of any calls, so they overlap with every promise that a client can observe."""
 WITHDRAWN = "its own checks passed, but"
 """The evidence of a withdrawn row begins with this."""

@@ -4,10 +4,11 @@ A core service has a folder in `services`, whose `service.py` defines `SERVICE`.
 imported. Its tables of operations and its planted bugs are imported later still, and only if the run needs them.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cache
 from importlib import import_module
 from pathlib import Path
+from types import MappingProxyType
 from typing import TYPE_CHECKING, NamedTuple
 
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
@@ -39,6 +40,10 @@ class Service(NamedTuple):
     """The guarantees that are checked on the nodes' disks, so that no call of a client can contradict them."""
     sidecars: Sequence[str] = ()
     """The tasks that a simulated node runs for its scenarios beside the state machines, as keys of `FileServices`."""
+    conformance: Guarantee | None = None
+    """The further guarantee of its sequences, if it has a specification."""
+    replaced_probes: Mapping[Guarantee, str] = MappingProxyType({})
+    """The guarantees of probes that only stored histories have, with what a passed trial has observed."""
 
 
 def load_service(name: str) -> Service:
@@ -81,7 +86,19 @@ def scenarios_of(workloads: Sequence[str]) -> list[Scenario]:
 
 
 def transparency_of(workloads: Iterable[str]) -> list[Guarantee]:
-    return [load_service(name).transparency for name in services_of(workloads)]
+    """Return the guarantees of these workloads' sequences."""
+    services = map(load_service, services_of(workloads))
+    return [guarantee for service in services for guarantee in (service.conformance, service.transparency) if guarantee]
+
+
+def replaced_probes_of(service: str, recorded: Collection[str]) -> list[Scenario]:
+    """Return stand-ins for the former probes of a service whose guarantees are among the `recorded` names."""
+    probes = load_service(service).replaced_probes.items()
+    return [Scenario(guarantee, _replaced, text) for guarantee, text in probes if guarantee.full_name("") in recorded]
+
+
+async def _replaced(trial: object) -> None:
+    raise NotImplementedError("the sequences have replaced this probe")
 
 
 def load_tables(workloads: Iterable[str]) -> list[type[Table]]:

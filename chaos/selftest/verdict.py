@@ -55,8 +55,15 @@ from tenfold.chaos.selftest.history import ABORTED_BY_CALLER, FAILED_FAST, Heade
 from tenfold.chaos.selftest.overlaps import withdraw_overlapping
 from tenfold.chaos.selftest.scenarios.findings import add_scenario_findings
 from tenfold.chaos.selftest.sequences.findings import add_sequence_findings
-from tenfold.chaos.selftest.sequences.guarantee import FAULT_TRANSPARENT, TRANSPARENT
-from tenfold.chaos.selftest.service import scenarios_by_workload, scenarios_of, service_of, services_of, transparency_of
+from tenfold.chaos.selftest.sequences.guarantee import CONFORMS, FAULT_TRANSPARENT, TRANSPARENT
+from tenfold.chaos.selftest.service import (
+    replaced_probes_of,
+    scenarios_by_workload,
+    scenarios_of,
+    service_of,
+    services_of,
+    transparency_of,
+)
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadSpec
 from tenfold.chaos.selftest.workloads.registry import (
     DEFAULT_WORKLOAD,
@@ -231,7 +238,7 @@ def unmet_requirements(
 
 
 def _group_of(guarantee: str) -> str:
-    if guarantee.endswith(FAULT_TRANSPARENT):
+    if guarantee.endswith((CONFORMS, FAULT_TRANSPARENT)):
         return TRANSPARENT
     return OF_CLUSTER if guarantee in CLUSTER_GUARANTEES else ALL_GUARANTEES
 
@@ -292,6 +299,8 @@ def _check_workloads(history: History, path: Path) -> CheckResult:
         checks[name] = add_scenario_findings(check_workload(name, load_spec(name), part, path), history, scenarios)
     for service in services_of(names):  # Its sequences run once, like a shared scenario.
         owner = service if service in names else next(name for name in names if service_of(name) == service)
+        replaced = replaced_probes_of(service, {event.f for event in history.probes})
+        checks[owner] = add_scenario_findings(checks[owner], history, replaced)
         checks[owner] = add_sequence_findings(checks[owner], history, transparency_of([service]))
     combined = claiming_only_exercised(checks[names[0]] if len(names) == 1 else _combine_checks(checks))
     return replace(combined, workloads={name: check.result for name, check in checks.items()})

@@ -346,7 +346,7 @@ class Kv(BoundToProcess):
         """Atomically apply `then` if every comparison in `compares` holds, and `otherwise` if not.
 
         Import `Compare`, `Condition` and the entries from `tenfold`. If an entry fails, for example with
-        VersionMismatch, its error is raised and nothing is written.
+        VersionMismatch, its error is raised and nothing is written. A branch may write each key only once.
 
         All keys must be in one shard: give them the same hash tag in {braces}. Otherwise the call fails with the code
         CROSS_SHARD. For writes across shards, use `Client.transaction`. `Fence` is the internal form of `if_fence`.

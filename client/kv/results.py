@@ -144,8 +144,8 @@ class BatchResult(NamedTuple):
     """The outcome of one entry of `Kv.batch`.
 
     `error` is None if the entry succeeded. If it is an UnknownOutcome, the entry may or may not have been applied.
-    `version` is the log index of the write or delete, `found` says whether a deleted key existed, and `number` is the
-    result of an increment.
+    `version` is the log index of the write or delete, or 0 if a delete found no key. `found` says whether a deleted key
+    existed, and `number` is the result of an increment.
     """
 
     version: int = 0

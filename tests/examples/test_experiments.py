@@ -107,7 +107,7 @@ tenfold.main()
     assert re.search(r"kv-durable +held.*lock-expires +held", summary, re.DOTALL), output
     assert len(wrap_lines(summary, 80).splitlines()) < 24, "the summary fits one screen"
     assert all(re.search(rf"{kind} +[1-9]\d*, 0 lost", output) for kind in ("messages", "records", "blobs")), output
-    assert "kv-applied-once" not in output and "fault-transparent" not in output, "it has no probes and no twin"
+    assert "kv-atomic" not in output and "fault-transparent" not in output, "it has no probes and no twin"
     assert "tenfold demo" in ReportReader(tmp_path / "build/chaos/demo/kills/report.html").text
     assert "in an item table" in output and "slow dynamodb" in output
     assert "was sold twice" in output and "was charged 2 times" in output and "Invariant holds" in output

@@ -107,9 +107,7 @@ def test_an_interrupted_run_reports_the_violation_that_it_saw(tmp_path):
     with start_command(
         "chaos", "run", *SMALL, "--out", history.parent, "--bug", "ttl-ends-early", "--duration", "10m"
     ) as process:
-        wait_until(
-            lambda: history.exists() and b'"fail","f":"kv-expires"' in history.read_bytes(), "no key expired early"
-        )
+        wait_until(lambda: history.exists() and b'"program":{' in history.read_bytes(), "no key expired early")
         process.send_signal(signal.SIGINT)
         stdout, stderr = process.communicate(timeout=120)
     result = json.loads(stdout)

@@ -14,7 +14,6 @@ from tenfold.chaos.selftest.history import CLUSTER, PROBE, SEQUENCE, Event
 from tenfold.chaos.selftest.progress import Notice
 from tenfold.chaos.selftest.sequences.steps import Comparison
 from tenfold.chaos.selftest.sequences.story import RecordedStep
-from tenfold.chaos.selftest.service import load_service
 
 SHOWN_CHARACTERS_MAX = 300
 
@@ -48,6 +47,5 @@ def _violation_in(event: Event) -> tuple[str, str] | None:
         return RECOVERS.name, event.note or ""
     if event.process == SEQUENCE and isinstance(event.result, Comparison) and event.result.program is not None:
         step = RecordedStep(event, event.result)
-        guarantee = load_service(event.f).transparency.full_name("")
-        return guarantee, f"the sequence {event.key} differs from its twin at {step}: {step.difference}"
+        return f"{event.f}-{step.violated}", f"the sequence {event.key} differs at {step}: {step.difference}"
     return None

@@ -32,6 +32,7 @@ class CallLog:
     def __init__(self, *, is_enabled: bool) -> None:
         self._is_enabled = is_enabled
         self._current: list[Statement] = []
+        self._unknown: list[Statement] = []
         self.source = PythonSource()
         self._set_up: dict[str, None] = {}
         self._steps: list[list[Statement]] = []
@@ -40,9 +41,16 @@ class CallLog:
     def begin_step(self) -> None:
         self._current = []
 
+    def carry_over(self) -> None:
+        """Keep the calls of a step with an unknown outcome, as the first of the next step that is compared."""
+        self._unknown += [
+            Statement(f"{call.expression}  # the outcome may be unknown", call.variable, True) for call in self._current
+        ]
+
     def end_step(self, *, keeps_calls: bool) -> None:
         """Add the current step to the program. A step that could not be compared is never ended."""
-        self._steps.append(self._current if keeps_calls else [])
+        self._steps.append(self._unknown + (self._current if keeps_calls else []))
+        self._unknown = []
 
     def follow[T](self, target: T, expression: str = "") -> T:
         """Return a stand-in that logs the calls of an object. An earlier result needs no `expression`."""

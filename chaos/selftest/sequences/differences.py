@@ -1,4 +1,4 @@
-"""Says in words where and how the cluster's reply differs from the twin's. `replies.py` decides whether it does.
+"""Says in words where and how the cluster's reply differs from the allowed one. `replies.py` decides whether it does.
 
 A place is named by its fields, and an item of a list also by what identifies it. The description stops at a list whose
 items are missing, added or reordered, because every later position then differs only by its shift.
@@ -23,9 +23,11 @@ from tenfold.chaos.selftest.sequences.replies import (
 IDENTIFYING_FIELDS = ("name", "key", "Key", "body", "Body", "offset", "partition")
 """The first of these that an item has tells it from the others of its list."""
 WHOLE_REPLY = "the reply"
+OF_TWIN = "without faults"
+OF_SPECIFICATION = "in the specification"
 
 
-def find_difference(twin: Json, cluster: Json) -> str:
+def find_difference(twin: Json, cluster: Json, source: str = OF_TWIN) -> str:
     """Describe the first difference between two replies, or return "" if the cluster's is allowed."""
     path = locate_difference(twin, cluster)
     if path is None:
@@ -36,15 +38,15 @@ def find_difference(twin: Json, cluster: Json) -> str:
             place = _with_field(place, step)
             twin, cluster = twin.get(step, ABSENT), cluster.get(step, ABSENT)
             continue
-        if description := _describe_lists(place or WHOLE_REPLY, twin, cluster):
+        if description := _describe_lists(place or WHOLE_REPLY, twin, cluster, source):
             return description
         if not isinstance(twin[step], dict) and _is_short(twin) and _is_short(cluster):
             break  # Nothing names the parts of this item, so the whole list says more.
         place = _with_item(place, twin, step)
         twin, cluster = twin[step], cluster[step]
     if is_wrong(cluster):
-        return f"{cluster[WRONG]}{', also without faults' if twin == cluster else ''}"
-    return f"{place or WHOLE_REPLY} was {show(cluster)}, but {show(twin)} without faults"
+        return f"{cluster[WRONG]}{', also without faults' if twin == cluster and source == OF_TWIN else ''}"
+    return f"{place or WHOLE_REPLY} was {show(cluster)}, but {show(twin)} {source}"
 
 
 def _with_field(place: str, name: str) -> str:
@@ -64,17 +66,17 @@ def _with_item(place: str, items: Sequence[Json], position: int) -> str:
     return f"{place}, {label}" if place else label
 
 
-def _describe_lists(place: str, twin: Sequence[Json], cluster: Sequence[Json]) -> str:
+def _describe_lists(place: str, twin: Sequence[Json], cluster: Sequence[Json], source: str) -> str:
     """Describe lists that differ in their length or only in their order. Otherwise return ""."""
     missing, added = _lacking_in(cluster, twin), _lacking_in(twin, cluster)
     if len(twin) == len(cluster):
         if missing:
             return ""
         position = next(index for index, item in enumerate(twin) if item != cluster[index])
-        items = f"item {position + 1} was {show(cluster[position])}, but {show(twin[position])} without faults"
+        items = f"item {position + 1} was {show(cluster[position])}, but {show(twin[position])} {source}"
         return f"{place} had the same {len(twin)} items in another order: {items}"
     details = [f"{verb} {_first_of(items)}" for verb, items in (("lacked", missing), ("also had", added)) if items]
-    counts = f"{format_count(len(cluster), 'item')}, but {len(twin)} without faults"
+    counts = f"{format_count(len(cluster), 'item')}, but {len(twin)} {source}"
     return f"{place} had {counts}; it {' and '.join(details)}"
 
 

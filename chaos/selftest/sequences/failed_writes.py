@@ -1,4 +1,4 @@
-"""Tells a write that met a fault from one that never works. Either ends its sequence without a reply to compare.
+"""Tells a write that met a fault from one that never works. Neither has a reply to compare.
 
 After healing, a *rerun* takes the writes of such a sequence again, on new objects, which no late request can reach. One
 more failure proves nothing, since a busy host causes elections. If the same write fails in every rerun, although all
@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 
 from tenfold.chaos.selftest.sequences.replies import Failed
-from tenfold.chaos.selftest.sequences.sequence import TwinSequence
+from tenfold.chaos.selftest.sequences.sequence import RunningSequence
 from tenfold.chaos.selftest.sequences.steps import REMOVE, Script, Step
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
 
@@ -23,12 +23,12 @@ SEQUENCES_PER_OPERATION_MAX = 3
 class FailedWrites:
     """The sequences that a failed write has ended. `begin_again` returns a like sequence with new objects."""
 
-    def __init__(self, begin_again: Callable[[Script], TwinSequence]) -> None:
+    def __init__(self, begin_again: Callable[[Script], RunningSequence]) -> None:
         self._begin_again = begin_again
         self._under_faults: list[Script] = []
         self._after_healing: list[Script] = []
 
-    def collect(self, sequence: TwinSequence, *, is_healed: bool) -> None:
+    def collect(self, sequence: RunningSequence, *, is_healed: bool) -> None:
         if script := sequence.up_to_failed_write:
             (self._after_healing if is_healed else self._under_faults).append(script)
 
@@ -65,7 +65,8 @@ class FailedWrites:
         sequence = self._begin_again(script)
         *earlier, failed = script.steps
         for step in earlier:
-            await sequence.perform(step)
+            if not await sequence.perform(step):
+                sequence.has_ended = True
         is_answered = await sequence.perform(failed, inexcusable=Failed if is_final else None)
         if failed.operation != REMOVE:
             await sequence.perform(Step(REMOVE))

@@ -3,7 +3,7 @@
 An event's `f` is the service. Its `key` names the sequence, and its `result` is a `Comparison`. The types are:
 
 invoke  the service's sequences begin, or with a `note`, why the run has none
-ok      both sides have answered a step; whether they agree is decided here
+ok      a step was answered; whether the cluster's reply is the allowed one is decided here
 info    a step could not be compared, for the reason in `note`; with `final`, no fault explains that
 """
 
@@ -19,7 +19,7 @@ from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
 from tenfold.chaos.selftest.checkers.occasions import ANY_EFFECT, NodeFaults, faults_of_service
 from tenfold.chaos.selftest.checkers.result import CheckResult, Witness
 from tenfold.chaos.selftest.history import Event, History, HistoryError, line_of_event
-from tenfold.chaos.selftest.sequences.guarantee import TRANSPARENT
+from tenfold.chaos.selftest.sequences.guarantee import CONFORMS, TRANSPARENT
 from tenfold.chaos.selftest.sequences.replies import reports_loss
 from tenfold.chaos.selftest.sequences.steps import CONTENTS, TOO_OLD, Comparison, Script
 from tenfold.chaos.selftest.sequences.story import FailedSequence, RecordedStep, find_node_faults
@@ -56,8 +56,12 @@ def check_sequences(history: History, guarantees: Iterable[Guarantee]) -> Findin
     for guarantee in guarantees:
         name = guarantee.full_name("")
         events = [event for event in history.sequences if event.f == guarantee.service]
-        is_required = not {name, TRANSPARENT}.isdisjoint(history.header.options.get("require", ()))
-        if events or is_required:
+        required = history.header.options.get("require", ())
+        if guarantee.name == CONFORMS:  # Earlier releases had no specifications.
+            is_assessed = name in required or any(_parse(e).comparison.is_specified for e in events if e.type == "ok")
+        else:
+            is_assessed = bool(events) or name in required or TRANSPARENT in required
+        if is_assessed:
             advice = (events[0].note or guarantee.advice) if events else "the history has no generated sequences"
             _check_service(guarantee._replace(name=name, advice=advice), events, history, findings)
     return findings
@@ -68,7 +72,11 @@ def _check_service(guarantee: Guarantee, events: Sequence[Event], history: Histo
     for event in events:
         if event.type == "ok":
             sequences.setdefault(event.key, []).append(_parse(event))
-    differing = list(filter(None, map(_up_to_difference, sequences.values())))
+    differing = [
+        steps
+        for steps in map(_up_to_difference, sequences.values())
+        if steps and guarantee.name.endswith(steps[-1].violated)
+    ]
     disturbances = Disturbances(history)
     for steps in sorted(differing, key=len):
         last = steps[-1].comparison
@@ -77,6 +85,11 @@ def _check_service(guarantee: Guarantee, events: Sequence[Event], history: Histo
         findings.scripts.append(Script(last.table, last.number, tuple(step.comparison.step for step in steps)))
         if reports_loss(last.cluster):
             findings.losses.append(last)
+    if guarantee.name.endswith(CONFORMS):
+        allowed = sum(step.comparison.is_specified for steps in sequences.values() for step in steps)
+        evidence = f"{format_count(allowed, 'step')} got replies that the specification allows"
+        findings.rows.append(guarantee.assess(allowed, evidence, findings.violations))
+        return
     unanswered = [
         f"after healing, {_parse(event)} of the sequence {event.key} failed: {event.note}"
         for event in events
@@ -87,7 +100,7 @@ def _check_service(guarantee: Guarantee, events: Sequence[Event], history: Histo
     occasions = sum(_count_occasions(steps, hits) for steps in sequences.values())
     evidence = (
         f"{format_count(sum(map(len, sequences.values())), 'step')} of {format_count(len(sequences), 'sequence')} "
-        f"matched the twin, with {format_count(occasions, 'comparison')} of the contents after a fault"
+        f"matched, with {format_count(occasions, 'comparison')} of the contents after a fault"
     )
     if too_old := sum(event.note == TOO_OLD for event in events):
         dropped = f"{format_count(too_old, 'sequence')} grew too old to be compared to the end"

@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from tenfold.chaos.selftest.sequences.dice import Dice, Maybe
 from tenfold.chaos.selftest.sequences.orders import FAULT, Order, OrderCounts, orders_of_repetition, orders_of_step
+from tenfold.chaos.selftest.sequences.specified_table import SpecifiedTable
 from tenfold.chaos.selftest.sequences.steps import RETRY, Loss, Step
 from tenfold.chaos.selftest.sequences.table import Operation, Role, Table
 
@@ -112,6 +113,13 @@ class StepGenerator:
             case BeforeFault.LOSES_REPLY:
                 return self._draw([entry for entry in self._enabled if entry.role is not Role.READS], Loss.IN_FAULT)
         return None
+
+    def draw_timer(self, seconds: float) -> Step | None:
+        """Return a step that starts one of the table's timers, if it has any."""
+        if self._opening or not issubclass(self._table, SpecifiedTable) or not self._table.timed:
+            return None
+        timed = self._operations[self._dice.choice(self._table.timed)]
+        return self._draw([timed._replace(arguments={**timed.arguments, "seconds": lambda dice: seconds})], Loss.NONE)
 
     def ends_early(self) -> bool:
         """Draw whether the ending directly follows the last fault. Further rounds may delete what it would retry."""

@@ -75,7 +75,7 @@ def to_json(value: Any, normalisers: Mapping[str, Normaliser]) -> Json:
         return data.decode(errors="backslashreplace") if len(data) <= TEXT_BYTES_MAX else _digest(data)
     if isinstance(value, TenfoldError):
         return refusal_or_raise(value)
-    fields = _fields_of(value)
+    fields = fields_of(value)
     if fields is None:
         return [to_json(element, normalisers) for element in value] if isinstance(value, Iterable) else str(value)
     document = {}
@@ -90,7 +90,7 @@ def _unchanged(field: object) -> object:
     return field
 
 
-def _fields_of(value: Any) -> Mapping[Any, Any] | None:
+def fields_of(value: Any) -> Mapping[Any, Any] | None:
     if isinstance(value, Mapping):
         return value
     if isinstance(value, Message):

@@ -4,6 +4,9 @@ A *lane* runs one sequence after another. A sequence takes a round of steps, wai
 contents. After a few rounds it removes its objects. Those that are alive when the cluster has healed get a last round.
 
 If the plan has a budget of steps, the lanes do not wait between their rounds, and `pacing.py` decides when they run.
+
+In a *lull*, every lane starts a timer, and then sends nothing until it is overdue. The faults meanwhile meet quiet
+shards, whose time no write commits.
 """
 
 import asyncio
@@ -21,13 +24,16 @@ from tenfold.chaos.selftest.history import SEQUENCE, Recorder
 from tenfold.chaos.selftest.sequences.dice import Conditions, Dice
 from tenfold.chaos.selftest.sequences.failed_writes import FailedWrites
 from tenfold.chaos.selftest.sequences.generator import StepGenerator
+from tenfold.chaos.selftest.sequences.leaders import Leaders
 from tenfold.chaos.selftest.sequences.orders import OrderCounts
 from tenfold.chaos.selftest.sequences.pacing import Pacing
 from tenfold.chaos.selftest.sequences.replies import Incomparable, NotServed
-from tenfold.chaos.selftest.sequences.sequence import AGE_S_MAX, CALL_DEADLINE_S, Stage, TwinSequence
+from tenfold.chaos.selftest.sequences.sequence import AGE_S_MAX, CALL_DEADLINE_S, RunningSequence, Stage
+from tenfold.chaos.selftest.sequences.specified_table import LULL_TIMER_S, SKEWED_CLOCK_RATIO, SpecifiedTable
 from tenfold.chaos.selftest.sequences.steps import CONTENTS, REMOVE, Loss, Script, Step
 from tenfold.chaos.selftest.sequences.table import VARIANTS, Side, Table
 from tenfold.chaos.selftest.sequences.turns import Turns
+from tenfold.chaos.selftest.specification import MARGIN_S
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, TaskStarter, run_together, start_task
 from tenfold.client.client import Client
 
@@ -45,6 +51,9 @@ FAULT_POLL_S = 0.2
 READ_RETRY_S = 0.3
 STOP_GRACE_S = 1.0
 FINAL_READ_ATTEMPTS = 4
+LULL_LED_S = (LULL_TIMER_S + 1.2 * MARGIN_S) / SKEWED_CLOCK_RATIO
+"""A lull ends once the shards have had leaders for so long."""
+LULL_S_MAX = 15.0
 
 
 class Access(NamedTuple):
@@ -72,6 +81,8 @@ class Plan(NamedTuple):
     """How many lanes of a service take a step at once. By default, all do."""
     steps: int = 0
     """The budget of each service, for the start and for each fault. 0 is for a schedule that does not wait for it."""
+    lull_at_s: float = math.inf
+    """When the lull begins. It is of use only if nothing else writes to the cluster."""
 
     def count_lanes(self, table: type[Table]) -> int:
         share = self.intensity / len({other.service for other in self.tables})
@@ -83,12 +94,12 @@ class Generated(NamedTuple):
     """A sequence with the sources of its steps and of its pauses."""
 
     table: type[Table]
-    sequence: TwinSequence
+    sequence: RunningSequence
     generator: StepGenerator
     pace: Random
 
 
-def _while_young(sequence: TwinSequence, steps: Iterator[Step]) -> Iterator[Step]:
+def _while_young(sequence: RunningSequence, steps: Iterator[Step]) -> Iterator[Step]:
     for step in steps:
         yield step
         if sequence.age_s > ROUNDS_AGE_S_MAX:
@@ -112,7 +123,7 @@ class SequenceRunner(BaseWorkload):
         self._pacing = Pacing(services, plan.steps, self._stage.compared_steps, count_faults)
         self._sides: list[Side] = []
         self._shared: dict[tuple[str, bool], object] = {}
-        self._alive: dict[TwinSequence, StepGenerator | None] = {}  # A script has no generator.
+        self._alive: dict[RunningSequence, StepGenerator | None] = {}  # A script has no generator.
         turns = plan.turns or sum(map(plan.count_lanes, plan.tables))
         self._turns = {table.service: Turns(turns) for table in plan.tables}
         self._failed_writes = FailedWrites(self._begin_again)
@@ -121,6 +132,10 @@ class SequenceRunner(BaseWorkload):
         self._first_sequences: list[Generated] = []  # one for each lane
         self._highest_number = 0
         self._began_ns = 0
+        self._leaders = Leaders(lambda: recorder.now_ns() / 1e9)
+        self._following: list[asyncio.Task[None]] = []
+        self._is_specified = any(issubclass(table, SpecifiedTable) for table in plan.tables)
+        self._lull: dict[RunningSequence, bool] = {}  # whether each sequence that has joined it still rests
 
     def _elapsed_s(self) -> float:
         return (self.recorder.now_ns() - self._began_ns) / 1e9
@@ -129,11 +144,15 @@ class SequenceRunner(BaseWorkload):
         for service in dict.fromkeys(table.service for table in self._plan.tables):
             self.recorder.record(SEQUENCE, "invoke", service)
         for access, is_twin in zip(self._accesses, (False, True), strict=True):
-            self._sides.append(Side(access.new_client(), is_twin, self._plan.conditions, access.variables))
+            self._sides.append(
+                Side(access.new_client(), is_twin, self._plan.conditions, access.variables, self._leaders)
+            )
         await run_together(
             access.start(self._prepare(side), "sequences")
             for access, side in zip(self._accesses, self._sides, strict=True)
         )
+        if self._is_specified:
+            self._following.append(self._start(self._leaders.follow(self._sides[0].client), "leaders"))
         self._began_ns = self.recorder.now_ns()
         plan = self._plan
         if plan.script is None:
@@ -152,7 +171,8 @@ class SequenceRunner(BaseWorkload):
     async def _prepare(self, side: Side) -> None:
         await side.client.start()
         for table in self._plan.tables:
-            self._shared[table.name, side.is_twin] = await table.prepare(side)
+            if not (side.is_twin and issubclass(table, SpecifiedTable)):
+                self._shared[table.name, side.is_twin] = await table.prepare(side)
 
     async def run(self) -> None:
         script = self._plan.script
@@ -182,14 +202,15 @@ class SequenceRunner(BaseWorkload):
         self._alive[sequence] = generator
         return Generated(table, sequence, generator, Random(f"{seed}/pace"))
 
-    def _begin(self, table: type[Table], number: int) -> TwinSequence:
-        cluster, twin = (table(side, number, self._shared[table.name, side.is_twin]) for side in self._sides)
-        sequence = TwinSequence(self._stage, cluster, twin)
+    def _begin(self, table: type[Table], number: int) -> RunningSequence:
+        sides = self._sides[:1] if issubclass(table, SpecifiedTable) else self._sides
+        cluster, *twins = (table(side, number, self._shared[table.name, side.is_twin]) for side in sides)
+        sequence = RunningSequence(self._stage, cluster, twins[0] if twins else None)
         self._alive[sequence] = None
         self._highest_number = max(self._highest_number, number)
         return sequence
 
-    def _begin_again(self, script: Script) -> TwinSequence:
+    def _begin_again(self, script: Script) -> RunningSequence:
         unused_number = (self._highest_number // VARIANTS + 1) * VARIANTS + script.number % VARIANTS
         return self._begin(self._table_of(script), unused_number)
 
@@ -223,7 +244,7 @@ class SequenceRunner(BaseWorkload):
             generated = self._generate(table)
 
     async def _run_steps(
-        self, sequence: TwinSequence, generator: StepGenerator, pace: Random, steps: Iterator[Step]
+        self, sequence: RunningSequence, generator: StepGenerator, pace: Random, steps: Iterator[Step]
     ) -> Step | None:
         """Take each step in a turn, and compare the contents after each fault. Return the last step that ran."""
         last = None
@@ -254,15 +275,17 @@ class SequenceRunner(BaseWorkload):
                     await self.wait_for_stop(max(rest_s, pace.uniform(0, STEP_PAUSE_S_MAX)))
         return last
 
-    def _may_step(self, sequence: TwinSequence) -> bool:
+    def _may_step(self, sequence: RunningSequence) -> bool:
         """An old sequence needs no budget, because it must reach its end before it is dropped."""
         is_old = sequence.age_s > ROUNDS_AGE_S_MAX
         return not self._pacing.is_holding if is_old else self._pacing.may_step(sequence.service)
 
-    async def _wait_for_pacing(self, sequence: TwinSequence, generator: StepGenerator) -> None:
+    async def _wait_for_pacing(self, sequence: RunningSequence, generator: StepGenerator) -> None:
         """Wait until the lane may take its next step. If a fault is announced meanwhile, take the step for that."""
         pacing = self._pacing
         await self._wait_while_quiet()
+        if self._is_in_lull() and sequence not in self._lull:
+            await self._rest_through_lull(sequence, generator)
         while not self._may_step(sequence) and not self.stopping.is_set():
             if pacing.is_expected(sequence) and (step := generator.draw_before_fault()):
                 if step.loss is Loss.IN_FAULT:
@@ -271,11 +294,27 @@ class SequenceRunner(BaseWorkload):
             pacing.note_arrival(sequence)
             await asyncio.sleep(FAULT_POLL_S)
 
+    def _is_in_lull(self) -> bool:
+        has_begun = self._is_specified and self._elapsed_s() >= self._plan.lull_at_s
+        return has_begun and (not self._lull or any(self._lull.values()))
+
+    async def _rest_through_lull(self, sequence: RunningSequence, generator: StepGenerator) -> None:
+        self._lull[sequence] = True
+        if step := generator.draw_timer(LULL_TIMER_S):
+            await self._perform(sequence, step)
+        now_s = self._leaders.now_s
+        began_s = now_s()
+        while self._leaders.led_s(sequence.shards(), began_s, now_s()) < LULL_LED_S and now_s() < began_s + LULL_S_MAX:
+            if await self.wait_for_stop(FAULT_POLL_S):
+                break
+        await self._compare_contents(sequence)
+        self._lull[sequence] = False
+
     async def _wait_while_quiet(self) -> None:
         while self.quiet:
             await asyncio.sleep(FAULT_POLL_S)
 
-    async def _perform(self, sequence: TwinSequence, step: Step) -> bool:
+    async def _perform(self, sequence: RunningSequence, step: Step) -> bool:
         await self._wait_while_quiet()
         self.calls_in_progress += 1
         try:
@@ -290,10 +329,11 @@ class SequenceRunner(BaseWorkload):
     async def _wait_for_fault(self, known_faults: int) -> None:
         wait_s = ANNOUNCED_FAULT_WAIT_S if self._pacing.is_holding else FAULT_WAIT_S
         for _ in range(round(wait_s / FAULT_POLL_S)):
-            if self._stage.count_faults() > known_faults or self.quiet or await self.wait_for_stop(FAULT_POLL_S):
+            is_resting = self.quiet or self._is_in_lull()
+            if self._stage.count_faults() > known_faults or is_resting or await self.wait_for_stop(FAULT_POLL_S):
                 return
 
-    async def _compare_contents(self, sequence: TwinSequence) -> None:
+    async def _compare_contents(self, sequence: RunningSequence) -> None:
         """Read until the cluster answers. Objects that have become unreadable thus stay for `read_back`."""
         while not self.stopping.is_set() and not await self._perform(sequence, Step(CONTENTS)):
             await self.wait_for_stop(READ_RETRY_S)
@@ -311,7 +351,7 @@ class SequenceRunner(BaseWorkload):
             self._failed_writes.collect(sequence, is_healed=sequence not in ended_earlier)
         await self._start(self._failed_writes.rerun(), "sequences")
 
-    async def _finish(self, sequence: TwinSequence, generator: StepGenerator | None) -> None:
+    async def _finish(self, sequence: RunningSequence, generator: StepGenerator | None) -> None:
         """Compare the contents, and take further steps, which show the state that no read returns."""
         for attempt in range(1, FINAL_READ_ATTEMPTS + 1):
             is_last = attempt == FINAL_READ_ATTEMPTS
@@ -330,12 +370,16 @@ class SequenceRunner(BaseWorkload):
             await self._perform_in_turn(sequence, Step(step.operation, step.arguments), NotServed)
 
     async def _perform_in_turn(
-        self, sequence: TwinSequence, step: Step, inexcusable: type[Incomparable] | None
+        self, sequence: RunningSequence, step: Step, inexcusable: type[Incomparable] | None
     ) -> bool:
         async with self._turns[sequence.service].take():
             return await sequence.perform(step, inexcusable=inexcusable)
 
     async def close(self) -> None:
+        for task in self._following:
+            task.cancel()
+        await asyncio.gather(*self._following, return_exceptions=True)
+        self._following.clear()
         await run_together(self._start(sequence.close(), "close") for sequence in self._alive)
         for access, side in zip(self._accesses, self._sides, strict=False):
             await access.start(side.client.close(), "close")

@@ -1,23 +1,26 @@
-"""Runs the steps of one sequence on both sides, and records them. `findings.py` describes the events."""
+"""Runs the steps of one sequence against its specification or twin. `findings.py` describes the recorded events."""
 
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 import msgspec
 
 from tenfold.chaos.selftest.history import SEQUENCE, EventType, Json, Recorder
+from tenfold.chaos.selftest.sequences.conformance import Difference
 from tenfold.chaos.selftest.sequences.replies import (
     DataLost,
     Failed,
     Incomparable,
     NotServed,
     abbreviate,
+    is_wrong,
     locate_difference,
     to_json,
 )
+from tenfold.chaos.selftest.sequences.specified_table import SpecifiedTable
 from tenfold.chaos.selftest.sequences.steps import CONTENTS, TOO_OLD, Comparison, Loss, Script, Step, sequence_name
 from tenfold.chaos.selftest.sequences.table import Role, Table, reply_of
 from tenfold.chaos.selftest.workloads.generic.clients import TaskStarter
@@ -48,16 +51,21 @@ class Stage(NamedTuple):
     """By service."""
 
 
-class TwinSequence:
-    """One sequence on both sides. It ends at its first difference, or when a write has an unknown outcome."""
+class RunningSequence:
+    """One sequence, which has a twin unless its table is a `SpecifiedTable`.
 
-    def __init__(self, stage: Stage, cluster: Table, twin: Table) -> None:
-        self.service = twin.service
+    It ends at its first difference, or at a write with an unknown outcome that no specification can follow.
+    """
+
+    def __init__(self, stage: Stage, cluster: Table, twin: Table | None) -> None:
+        self.service = cluster.service
         self.can_retry = cluster.can_retry
+        self.shards = cluster.shards
         self.has_ended = False
         self.faults_checked = stage.count_faults()
         """The number of faults before the last comparison of the contents."""
         self.twin_latency_s = 0.0
+        """Without a twin, it stays 0."""
         self.up_to_failed_write: Script | None = None
         """All its writes, if the last one has failed."""
         self._writes: list[Step] = []
@@ -66,7 +74,7 @@ class TwinSequence:
         self._twin = twin
         self._began_s = stage.elapsed_s()
         self._losing_client: Client | None = None
-        self._reads = {CONTENTS, *(name for name, entry in twin.operations().items() if entry.role is Role.READS)}
+        self._reads = {CONTENTS, *(name for name, entry in cluster.operations().items() if entry.role is Role.READS)}
 
     @property
     def age_s(self) -> float:
@@ -82,7 +90,8 @@ class TwinSequence:
         stage = self._stage
         step = msgspec.structs.replace(step, at_s=round(stage.elapsed_s(), 3))
         faults = stage.count_faults()
-        comparison = partial(Comparison, self._twin.name, self._twin.number, step, faults)
+        table = self._cluster
+        comparison = partial(Comparison, table.name, table.number, step, faults, is_specified=self._twin is None)
         is_write = step.operation not in self._reads
         if is_write:
             self._writes.append(Step(step.operation, step.arguments))
@@ -94,7 +103,10 @@ class TwinSequence:
         except Incomparable as reason:
             self._record("info", comparison(), note=str(reason), final=isinstance(reason, inexcusable or ()))
             if is_write and isinstance(reason, Failed):
-                self.up_to_failed_write = Script(self._twin.name, self._twin.number, tuple(self._writes))
+                self.up_to_failed_write = Script(table.name, table.number, tuple(self._writes))
+                if isinstance(table, SpecifiedTable) and not table.has_lost_track:
+                    self.has_ended = False
+                    calls.carry_over()
             return False
         if self.age_s > AGE_S_MAX:
             self.has_ended = True
@@ -105,7 +117,10 @@ class TwinSequence:
         if not self.has_ended and twin == cluster:
             twin, cluster = abbreviate(twin), abbreviate(cluster)
         if self.has_ended:
-            self._record("ok", comparison(twin, cluster, calls.program(), sorted(self._cluster.shards())))
+            differing = comparison(twin, cluster, calls.program(), sorted(table.shards()))
+            if differing.is_specified:
+                differing = msgspec.structs.replace(differing, faults=stage.count_faults())
+            self._record("ok", differing)
         else:
             self._record("ok", comparison(twin, cluster))
         stage.compared_steps[self.service] += 1
@@ -115,10 +130,12 @@ class TwinSequence:
 
     def _record(self, type: EventType, comparison: Comparison, **fields: Json) -> None:
         name = sequence_name(comparison.table, comparison.number)
-        self._stage.recorder.record(SEQUENCE, type, self._twin.service, key=name, result=comparison, **fields)
+        self._stage.recorder.record(SEQUENCE, type, self.service, key=name, result=comparison, **fields)
 
     async def _ask_both(self, step: Step) -> tuple[Json, Json]:
-        """Return the replies of the twin and of the cluster. Raises Incomparable."""
+        """Return the reply of the twin or specification, and that of the cluster. Raises Incomparable."""
+        if self._twin is None:
+            return await self._ask_specification(cast(SpecifiedTable, self._cluster), step)
         on_twin = self._stage.start_on_twin(self._ask(self._twin, step), "twin")
         twin, cluster = await asyncio.gather(on_twin, self._ask(self._cluster, step), return_exceptions=True)
         if isinstance(twin, Incomparable):
@@ -130,6 +147,19 @@ class TwinSequence:
         if isinstance(cluster, Incomparable | asyncio.CancelledError):
             raise cluster
         return twin, f"exception {cluster!r}" if isinstance(cluster, BaseException) else cluster
+
+    async def _ask_specification(self, table: SpecifiedTable, step: Step) -> tuple[Json, Json]:
+        table.replies, table.has_lost_track = [], False
+        try:
+            result = await self._ask(table, step)
+        except Difference as difference:
+            return difference.allowed, difference.actual
+        except Incomparable:
+            raise
+        except Exception as error:
+            return "no such exception", f"exception {error!r}"
+        replies = result if is_wrong(result) else to_json(table.replies, {})
+        return replies, replies
 
     async def _ask(self, table: Table, step: Step) -> Json:
         try:
@@ -165,6 +195,7 @@ class TwinSequence:
     async def close(self) -> None:
         self.has_ended = True
         await self._cluster.close()
-        await self._stage.start_on_twin(self._twin.close(), "twin")
+        if self._twin is not None:
+            await self._stage.start_on_twin(self._twin.close(), "twin")
         if self._losing_client is not None:
             await self._losing_client.close()

@@ -64,13 +64,15 @@ class Comparison(msgspec.Struct, frozen=True):
     number: int
     step: Step
     faults: int
-    """How many faults had been injected when the step began."""
+    """How many faults had been injected when the step began, or when it ended if it differs from a specification."""
     twin: Json = None
     cluster: Json = None
     program: Program | None = None
     """Only a step that differs has it."""
     shards: list[int] = []
     """Likewise, the shards of the sequence's objects, if its table knows them."""
+    is_specified: bool = False
+    """Whether `twin` is the reply that the specification allows. If they differ, both are those of the last call."""
 
 
 def sequence_name(table: str, number: int) -> str:

@@ -1,4 +1,4 @@
-"""Explains a sequence that differs from its twin.
+"""Explains a sequence that differs from its specification or twin.
 
 The *program* has all its writes as Python, with the faults and the replies as comments. The *story* is an excerpt that
 fits on a screen: the step that differs, and the few writes that most probably concern it. The witness's text says how
@@ -10,15 +10,18 @@ import re
 from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple
 
+import msgspec
+
 from tenfold.chaos.base.report.clock import shown_s
 from tenfold.chaos.base.report.markup import format_count, shorten
 from tenfold.chaos.selftest.checkers.disturbances import Disturbances
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_reported_faults
 from tenfold.chaos.selftest.checkers.result import Witness
 from tenfold.chaos.selftest.history import Event, History, Operation
-from tenfold.chaos.selftest.sequences.differences import find_difference
+from tenfold.chaos.selftest.sequences.differences import OF_SPECIFICATION, OF_TWIN, find_difference
+from tenfold.chaos.selftest.sequences.guarantee import CONFORMS, FAULT_TRANSPARENT
 from tenfold.chaos.selftest.sequences.python_source import KEPT_BYTES
-from tenfold.chaos.selftest.sequences.replies import SHOWN_CHARACTERS_MAX, locate_difference, show
+from tenfold.chaos.selftest.sequences.replies import SHOWN_CHARACTERS_MAX, is_wrong, locate_difference, show
 from tenfold.chaos.selftest.sequences.steps import CONTENTS, NAME_PREFIX, RETRY, Comparison, Loss
 
 EARLIER_STEPS_MAX = 3
@@ -44,7 +47,13 @@ class RecordedStep(NamedTuple):
 
     @property
     def difference(self) -> str:
-        return find_difference(self.comparison.twin, self.comparison.cluster)
+        source = OF_SPECIFICATION if self.comparison.is_specified else OF_TWIN
+        return find_difference(self.comparison.twin, self.comparison.cluster, source)
+
+    @property
+    def violated(self) -> str:
+        """The short name of the guarantee that a difference at this step violates."""
+        return CONFORMS if self.comparison.is_specified and not self.comparison.faults else FAULT_TRANSPARENT
 
     def __str__(self) -> str:
         return shorten(str(self.comparison.step), SHOWN_CHARACTERS_MAX)
@@ -96,8 +105,10 @@ class FailedSequence:
             f"(step {len(self._steps)} of the generated sequence {name}, seen at {shown_s(last.event.time):.2f} s)"
         )
         headline = f"Sequence {name} got another reply from the cluster than from a twin without faults"
-        is_twin_wrong = last.comparison.twin == last.comparison.cluster
-        if is_twin_wrong:
+        is_twin_wrong = last.comparison.twin == last.comparison.cluster and not last.comparison.is_specified
+        if last.comparison.is_specified:
+            headline = f"Sequence {name} got a reply that the specification does not allow"
+        elif is_twin_wrong:
             headline = f"Sequence {name} got a wrong reply, also from a twin without faults"
         return Witness(
             text,
@@ -109,14 +120,15 @@ class FailedSequence:
             seen_ns=last.event.time,
             program="\n".join(self._program()),
             shards=frozenset(last.comparison.shards),
-            needs_no_fault=is_twin_wrong,
+            needs_no_fault=is_twin_wrong or last.violated == CONFORMS,
             is_scripted=True,
             has_fresh_data=self._earliest_cause() == 0,
         )
 
     def _subject(self) -> str:
         if self._last.operation == CONTENTS:
-            return "the stored data differs from what the acknowledged writes left on a node without faults"
+            where = "" if self._last.comparison.is_specified else " on a node without faults"
+            return f"the stored data differs from what the acknowledged writes left{where}"
         calls = self._decisive_calls()
         call = shorten(calls[0].rpartition("await ")[2].removeprefix("# "), SHOWN_CHARACTERS_MAX) if calls else ""
         if self._last.operation == RETRY:
@@ -124,8 +136,9 @@ class FailedSequence:
         return call + self._loss_of(self._last) if len(calls) == 1 and call != str(self._last) else str(self._last)
 
     def _decisive_calls(self) -> Sequence[str]:
-        """A step of retries ends with the call that differs."""
-        return self._calls[-1][-1:] if self._last.operation == RETRY else self._calls[-1]
+        """A step of retries, and one with a specification, ends with the call that differs."""
+        is_last_call = self._last.operation == RETRY or self._last.comparison.is_specified
+        return self._calls[-1][-1:] if is_last_call else self._calls[-1]
 
     def _original(self) -> int | None:
         """Return the index of the step whose call the last step has retried."""
@@ -220,6 +233,9 @@ class FailedSequence:
                 # An interactive interpreter needs an empty line after a compound statement.
                 yield line + "\n" if line.startswith(("for ", "with ")) else line
         yield f"# {self._last.difference}"
+        if (last := self._last.comparison).is_specified and not is_wrong(last.cluster):
+            yield f"# allowed: {msgspec.json.encode(last.twin).decode()}"
+            yield f"# actual:  {msgspec.json.encode(last.cluster).decode()}"
 
     def _faults_between(self, first: int, last: int) -> list[NodeFault]:
         """Return the faults from one step to another. One that hit the step that differs counts as before it."""

@@ -3,11 +3,12 @@
 A table is a class whose methods are marked with `@operation`. An instance is one sequence on one side. It keeps what
 differs between the sides, such as receipts, and returns replies that must not differ.
 
-Timers are zero or a multiple of `LONG_S`, which no sequence outlasts. An operation that starts background work waits
-for it, or forces it.
+Beside a twin, timers are zero or a multiple of `LONG_S`, which no sequence outlasts. An operation that starts
+background work waits for it, or forces it. A table with a specification has neither limit; see `specified_table.py`.
 """
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from enum import Enum, auto
 from types import MappingProxyType
@@ -15,6 +16,7 @@ from typing import Any, ClassVar, NamedTuple
 
 from tenfold.chaos.selftest.sequences.call_log import CallLog
 from tenfold.chaos.selftest.sequences.dice import Conditions, Maybe, Source, count_back
+from tenfold.chaos.selftest.sequences.leaders import Leaders
 from tenfold.chaos.selftest.sequences.lost_replies import LostReplies
 from tenfold.chaos.selftest.sequences.replies import Normaliser, refusal_or_raise, to_json
 from tenfold.chaos.selftest.sequences.steps import NAME_PREFIX
@@ -78,6 +80,8 @@ class Side(NamedTuple):
     conditions: Conditions
     variables: Mapping[str, str] = MappingProxyType({})
     """What `tenfold env` prints."""
+    leaders: Leaders = Leaders(time.monotonic)
+    """The clock of a specification. The default has seen no leader, so it allows timers to be late."""
 
 
 class Table:

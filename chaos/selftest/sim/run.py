@@ -395,6 +395,8 @@ class Run:
         conditions = Conditions(is_simulated=True, has_clock_faults=self._has_clock_faults("clock-jump"))
         intensity = INTENSITY * min(1.0, options.duration_s / SEQUENCES_DURATION_S_MAX)
         plan = Plan(load_tables(options.services), options.seed, conditions, intensity, options.script)
+        if options.duration_s >= SEQUENCES_DURATION_S_MAX and options.seed % 2:
+            plan = plan._replace(lull_at_s=options.duration_s / 3)
         return SimulatedSequences(self.cluster, plan, options.duration_s, self._count_faults)
 
     def _count_faults(self) -> int:

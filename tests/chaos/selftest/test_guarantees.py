@@ -68,7 +68,7 @@ def test_the_trials_of_a_probe_decide_its_guarantee(check, events, code, result)
 
 
 @pytest.mark.parametrize(
-    ("names", "code"), [("kv-durable", 0), ("kv-durable,kv-expires", 2), ("all", 2), ("lock-expires", 64)]
+    ("names", "code"), [("kv-durable", 0), ("kv-durable,kv-watched", 2), ("all", 2), ("lock-expires", 64)]
 )
 def test_a_required_guarantee_without_an_occasion_makes_the_verdict_unknown(check, names, code):
     assert check("--require", names)[0] == code

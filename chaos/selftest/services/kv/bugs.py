@@ -20,7 +20,7 @@ ORIGINAL_PULSE = KvMachine.pulse
 ORIGINAL_WRITE = Kv._write
 
 
-@plant(KvMachine, "_apply_op", found_by="kv-applied-once")
+@plant(KvMachine, "_apply_op", found_by="kv-conforms")
 def deletes_always_find_their_key(machine: KvMachine, op: KvOp, stamp: Stamp, view: View) -> KvOpResult:
     """Every delete of a key reports that it has removed the key, even if an earlier one did."""
     result = ORIGINAL_APPLY_OP(machine, op, stamp, view)

@@ -1,29 +1,54 @@
 """The operations on keys, and the transactions across shards."""
 
 import itertools
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from functools import partial
-from types import MappingProxyType
 from typing import Any
 
 from tenfold.chaos.selftest.history import Json
 from tenfold.chaos.selftest.sequences.dice import FLAG, Dice, Maybe, around, count_back, expand, payload, recent
-from tenfold.chaos.selftest.sequences.replies import Incomparable, to_json
-from tenfold.chaos.selftest.sequences.table import LONG_S, Role, Table, eventually, long_timers, operation, reply_of
+from tenfold.chaos.selftest.sequences.replies import Incomparable
+from tenfold.chaos.selftest.sequences.specified_table import SHORT_TIMERS_S, SpecifiedTable
+from tenfold.chaos.selftest.sequences.table import LONG_S, Role, Table, operation, reply_of
+from tenfold.chaos.selftest.services.kv.specification import KeysSpecification
 from tenfold.chaos.selftest.services.queue.operations import QueueTable
-from tenfold.client.kv.results import Compare, CompareAndDelete, CompareAndSet, Condition, Delete, Get, Increment, Put
+from tenfold.client.kv.results import (
+    Compare,
+    CompareAndDelete,
+    CompareAndSet,
+    Condition,
+    Delete,
+    Get,
+    Increment,
+    Page,
+    Put,
+)
+from tenfold.client.lock.held import Held
 from tenfold.client.queue import Message
-from tenfold.cluster.errors import Code, Compacted, TenfoldError
+from tenfold.cluster.errors import Compacted, TenfoldError
 
-KEYS = ("a", "b", "c/é", "m/1")
+KEYS = ("a", "b", "c/é", "m/1", "n", "far/a")
+"""Those that begin with `far/` are in a second shard."""
+NEAR_KEYS = KEYS[:-1]
 VALUE = payload(128, 4096)
+TEXTS = ("7", "-7", "1.5", "x", "", str(2**63 - 1), str(-(2**63)), str(2**63))
 VERSIONS = ("current", "current", "absent", "outdated")
-TTL = Maybe([LONG_S])
-CONSISTENCY = Maybe(["lease"])  # A stale read may return any earlier value.
+TTLS = (*SHORT_TIMERS_S, LONG_S)
+EXPIRY = Maybe([*({"ttl": seconds} for seconds in TTLS), {"ttl_ms": 2000}, {"ttl_ms": 1000 * LONG_S}])
+FENCE = Maybe(["current", "outdated"])
+CONSISTENCY = Maybe(["lease"])
 WRITES = ("put", "delete", "increment", "compare_and_set", "compare_and_delete")
+EVENT_FIELDS = ("change", "key", "value", "version")
+INVALID = ({"key": ""}, {"key": "k" * 4097}, {"ttl": 0}, {"ttl": 3651 * 86_400}, {"ttl": 1, "ttl_ms": 1})
 
 
-def _draw_entries(dice: Dice) -> Json:
-    return [[dice.choice(WRITES), key, VALUE(dice)] for key in dice.sample(KEYS, dice.randint(1, 3))]
+def _entries(keys: Sequence[str], kinds: Sequence[str]) -> Callable[[Dice], Json]:
+    """Return a source of entries: a kind, a key, a value, a version and a TTL."""
+    return lambda dice: [
+        [dice.choice(kinds), key, VALUE(dice), dice.choice(VERSIONS), dice.choice([None, None, *TTLS])]
+        for key in dice.sample(keys, dice.randint(1, 3))
+    ]
 
 
 SIDES = ("left", "right")
@@ -36,165 +61,287 @@ def _draw_changes(dice: Dice) -> Json:
     return [[dice.choice(CHANGES), side, dice.choice("ab"), VALUE(dice)] for side in sides]
 
 
-class Keys(Table):
-    """A few keys with one hash tag, so that their versions come from one log."""
+class Keys(SpecifiedTable):
+    """A few keys in two shards, and a lock in the first, whose tokens fence them."""
 
     name = service = "kv"
+    specification = KeysSpecification
     sequences = 12
-    excluded = MappingProxyType(
-        {
-            "*.if_fence": "The table of locks makes fenced requests.",
-            "*.ttl_ms": "It is `ttl` in another unit.",
-            "watch.key": "It is the narrowest prefix.",
-        }
-    )
+    timed = ("expire",)
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
-        self._tag = "{" + self.prefix + "}"
-        self._versions = {0}
-        self._cursor: str | None = None
-        self._watch_token: str | None = None
+        self._near, self._far = _tags_in_two_shards(self)
+        self._lock = self._near + "lock"
+        self._versions: dict[str, list[int]] = {}
+        self._held: Held | None = None
+        self._tokens: list[int] = []
+        self._cursors: list[str] = []
+        self._watch_tokens: dict[str, list[str]] = {}
 
-    def _rank(self, version: int) -> int:
-        """A version is an index of the log, which other clients also fill. Only the order of versions is equal."""
-        return sum(other < version for other in self._versions)
-
-    def _written(self, version: int) -> int:
-        """Only writes add to the known versions, since a read may fail on one side without ending the sequence."""
-        self._versions.add(version)
-        return self._rank(version)
-
-    def _ranked(self, reply: object) -> Json:
-        return to_json(reply, {"version": self._rank, "ttl": lambda seconds: seconds and long_timers(seconds)})
-
-    async def _version(self, key: str, which: str) -> int:
-        entry = None if which == "absent" else await self.client.kv.get(self._tag + key)
-        if entry is None:
-            return 0
-        return entry.version if which == "current" else entry.version - 1
-
-    async def _entry(self, kind: str, key: str, value: str) -> Any:
-        name = self._tag + key
-        if kind == "compare_and_set":
-            return CompareAndSet(name, expand(value), await self._version(key, "current"))
-        if kind == "compare_and_delete":
-            return CompareAndDelete(name, await self._version(key, "current"))
-        return {"put": Put(name, expand(value)), "delete": Delete(name), "increment": Increment(name, 1)}[kind]
+    def initial_state(self) -> KeysSpecification:
+        return KeysSpecification({tag: self._shards_of(tag).pop() for tag in (self._near, self._far)})
 
     def shards(self) -> set[int]:
-        return self._shards_of(self._tag)
+        return self._shards_of(self._near, self._far)
 
-    async def contents(self) -> object:
-        return self._ranked([item async for item in self.client.kv.scan(prefix=self._tag)])
+    @property
+    def _kv(self) -> Any:
+        return self.checked(self.client.kv)
+
+    def _key(self, key: str) -> str:
+        return self.prefix + (self._far if key.startswith("far/") else self._near) + key
+
+    async def _version(self, key: str, which: str) -> int:
+        """An outdated version is one that the key has had, perhaps before it was deleted or expired."""
+        entry = None if which == "absent" else await self._kv.get(self._key(key))
+        current: int = entry.version if entry else 0
+        seen = self._versions.setdefault(key, [])
+        earlier = [version for version in seen if version != current]
+        seen += [current] if current else []
+        return (earlier or [max(current - 1, 1)])[-1] if which == "outdated" else current
+
+    async def _options(self, fence: str = "", expiry: Json = None, **options: Any) -> dict[str, Any]:
+        """Return the keyword arguments of a call. An outdated token is that of the lock's previous holder."""
+        while fence and (self._held is None or (fence == "outdated" and len(self._tokens) < 2)):
+            await self.pass_lock_on()
+        if fence:
+            options["if_fence"] = self._lock, self._tokens[-1 if fence == "current" else -2]
+        return options | (expiry or {})
+
+    async def _entry(self, kind: str, key: str, value: str, version: str = "current", ttl: float | None = None) -> Any:
+        name = self._key(key)
+        match kind:
+            case "compare_and_set":
+                return CompareAndSet(name, expand(value), await self._version(key, version), ttl=ttl)
+            case "compare_and_delete":
+                return CompareAndDelete(name, await self._version(key, version))
+            case "put":
+                return Put(name, expand(value), ttl=ttl)
+            case "increment":
+                return Increment(name, 1, ttl=ttl)
+        return Get(name) if kind == "get" else Delete(name)
+
+    async def _scan(self, **options: Any) -> None:
+        async def read() -> object:
+            return [item async for item in self.client.kv.scan(**options)]
+
+        await self.check("scan", read(), **options)
+
+    async def contents(self) -> None:
+        await self._scan(prefix=self.prefix)
+
+    async def _release(self) -> None:
+        held, self._held = self._held, None
+        if held is not None:
+            await self.check("release", self.calls.follow(held).release(), self._lock)
+
+    async def close(self) -> None:
+        if self._held is not None:
+            with suppress(TenfoldError):
+                await self._held.release(deadline_s=1)
 
     @operation(Role.DRAINS)
-    async def remove(self) -> object:
-        deletes = [Delete(item.key) async for item in self.client.kv.scan(prefix=self._tag)]
-        return deletes and self._ranked(await self.client.kv.batch(deletes))
-
-    @operation(Role.FILLS, 5, key=KEYS, value=VALUE, ttl=TTL, version=Maybe(VERSIONS))
-    async def put(self, key: str, value: str, version: str = "", **options: Any) -> object:
-        if_version = await self._version(key, version) if version else None
-        return self._written(await self.client.kv.put(self._tag + key, expand(value), if_version=if_version, **options))
-
-    @operation(Role.FILLS, count=around(20, 100))
-    async def put_many(self, count: int) -> object:
-        puts = [Put(f"{self._tag}m/{number}", str(count)) for number in range(count + 1)]
-        return self._ranked(await self.client.kv.batch(puts))
-
-    @operation(Role.DRAINS, key=KEYS)
-    async def expire(self, key: str) -> object:
-        async def is_gone() -> bool:
-            await self.client.kv.delete(self._tag + "absent")
-            return await self.client.kv.get(self._tag + key) is None
-
-        self._watch_token = None  # A key is hidden before its expiry is reported, and a put may come in between.
-        await self.client.kv.put(self._tag + key, "expiring", ttl=0.001)
-        return await eventually(is_gone)
-
-    @operation(Role.DRAINS, 3, key=KEYS, version=Maybe(VERSIONS))
-    async def delete(self, key: str, version: str = "") -> object:
-        if_version = await self._version(key, version) if version else None
-        return await self.client.kv.delete(self._tag + key, if_version=if_version)
-
-    @operation(Role.FILLS, 4, key=("n", "n", "a"), delta=(1, -1, 7, 1 << 62), ttl=TTL)
-    async def increment(self, key: str, **options: Any) -> object:
-        return await self.client.kv.increment(self._tag + key, **options)
-
-    @operation(Role.CHANGES, 2, key=KEYS, value=VALUE, version=VERSIONS, ttl=TTL)
-    async def compare_and_set(self, key: str, value: str, version: str, **options: Any) -> object:
-        options["version"] = await self._version(key, version)
-        return self._written(await self.client.kv.compare_and_set(self._tag + key, expand(value), **options))
-
-    @operation(Role.DRAINS, key=KEYS, version=VERSIONS)
-    async def compare_and_delete(self, key: str, version: str) -> object:
-        return await self.client.kv.compare_and_delete(self._tag + key, version=await self._version(key, version))
-
-    @operation(Role.CHANGES, 2, entries=_draw_entries)
-    async def batch(self, entries: Json) -> object:
-        try:
-            return self._ranked(await self.client.kv.batch([await self._entry(*entry) for entry in entries]))
-        except TenfoldError as error:
-            if error.code not in (Code.NOT_A_NUMBER, Code.NUMBER_OVERFLOW):
-                raise
-            return self._ranked(error.results)  # Every entry has a known outcome.
-
-    @operation(Role.DRAINS, prefix=("m/1", "a"))
-    async def delete_prefix(self, prefix: str) -> int:
-        return await self.client.kv.delete_prefix(self._tag + prefix)
-
-    @operation(Role.CHANGES, 3, key=KEYS, condition=list(map(str, Condition)), version=VERSIONS, then=_draw_entries)
-    async def transaction(self, key: str, condition: str, version: str, then: Json) -> object:
-        operand = await self._version(key, version) if condition.startswith("version") else b""
-        compare = Compare(self._tag + key, Condition(condition), operand)
-        entries = [await self._entry(*entry) for entry in then]
-        otherwise = Get(self._tag + key), Increment(self._tag + "refusals", 1)
-        return self._ranked(await self.client.kv.transaction([compare], entries, otherwise))
-
-    @operation(Role.READS, key=KEYS, consistency=CONSISTENCY)
-    async def get(self, key: str, **options: Any) -> object:
-        kv = self.client.kv
-        one = await kv.get(self._tag + key, **options)
-        return self._ranked(
-            {"get": one, "get_many": await kv.get_many([self._tag + other for other in KEYS], **options)}
-        )
-
-    @operation(Role.READS, start=KEYS, limit=Maybe([1, 3]), reverse=FLAG, keys_only=FLAG, consistency=CONSISTENCY)
-    async def scan(self, start: str, **options: Any) -> object:
-        items = self.client.kv.scan(start=self._tag + start, end=self._tag + "z", **options)
-        return self._ranked([item async for item in items])
-
-    @operation(Role.READS, start=KEYS, consistency=CONSISTENCY)
-    async def count(self, start: str, **options: Any) -> object:
-        kv = self.client.kv
-        return {
-            "the count of the prefix": await kv.count(self._tag),
-            "the count of the range": await kv.count(start=self._tag + start, end=self._tag + "z", **options),
-        }
-
-    @operation(Role.CHANGES, items=(1, 2, 30))
-    async def continue_scan(self, items: int) -> object:
-        page = await self.client.kv.scan(prefix=self._tag, cursor=self._cursor).page(items)
-        self._cursor = page.cursor
-        return self._ranked(page.items)
+    async def remove(self) -> None:
+        await self._kv.delete_prefix(self.prefix)
+        await self._release()
 
     @operation(Role.CHANGES)
-    async def continue_watch(self) -> object:
-        """Return the changes since the last such step."""
-        changes = []
-        try:
-            async with self.client.kv.watch(prefix=self._tag, token=self._watch_token) as watch:
-                end = await self.client.kv.put(self._tag + "watched", "")
+    async def pass_lock_on(self) -> None:
+        await self._release()
+
+        async def acquire() -> int:
+            self._held = await self.client.lock.acquire(self._lock, ttl=LONG_S)
+            return self._held.token
+
+        self._tokens.append(await self.check("acquire", acquire(), self._lock))
+
+    @operation(Role.FILLS, 5, key=KEYS, value=VALUE, expiry=EXPIRY, version=Maybe(VERSIONS), fence=FENCE)
+    async def put(self, key: str, value: str, version: str = "", **options: Any) -> None:
+        if version:
+            options["if_version"] = await self._version(key, version)
+        await self._kv.put(self._key(key), expand(value), **await self._options(**options))
+
+    @operation(Role.FILLS, count=around(20, 100))
+    async def put_many(self, count: int) -> None:
+        await self._kv.batch([Put(self._key(f"m/{number}"), b"%d" % count) for number in range(count + 1)])
+
+    @operation(Role.CHANGES, 0.5, mistake=range(len(INVALID)))
+    async def put_invalid(self, mistake: int) -> None:
+        await self._kv.put(**{"key": self._key("a"), "value": b"", **INVALID[mistake]})
+
+    @operation(Role.FILLS, 2, key=KEYS, seconds=SHORT_TIMERS_S)
+    async def expire(self, key: str, seconds: float = SHORT_TIMERS_S[0]) -> None:
+        await self._kv.put(self._key(key), b"1", ttl=seconds)
+
+    @operation(Role.DRAINS, 3, key=KEYS, version=Maybe(VERSIONS), fence=FENCE)
+    async def delete(self, key: str, version: str = "", **options: Any) -> None:
+        if version:
+            options["if_version"] = await self._version(key, version)
+        await self._kv.delete(self._key(key), **await self._options(**options))
+
+    @operation(
+        Role.FILLS,
+        4,
+        key=("n", "n", "a", "far/a"),
+        delta=(1, -1, 7, 1 << 62),
+        text=Maybe(TEXTS),
+        expiry=EXPIRY,
+        fence=FENCE,
+    )
+    async def increment(self, key: str, text: str | None = None, **options: Any) -> None:
+        if text is not None:
+            await self._kv.put(self._key(key), text.encode())
+        await self._kv.increment(self._key(key), **await self._options(**options))
+
+    @operation(Role.CHANGES, 2, key=KEYS, value=VALUE, version=VERSIONS, expiry=EXPIRY, fence=FENCE)
+    async def compare_and_set(self, key: str, value: str, version: str, **options: Any) -> None:
+        options["version"] = await self._version(key, version)
+        await self._kv.compare_and_set(self._key(key), expand(value), **await self._options(**options))
+
+    @operation(Role.DRAINS, key=KEYS, version=VERSIONS, fence=FENCE)
+    async def compare_and_delete(self, key: str, version: str, **options: Any) -> None:
+        options["version"] = await self._version(key, version)
+        await self._kv.compare_and_delete(self._key(key), **await self._options(**options))
+
+    @operation(Role.CHANGES, 2, entries=_entries([*KEYS, "a"], WRITES), fence=FENCE)
+    async def batch(self, entries: Json, **options: Any) -> None:
+        await self._kv.batch([await self._entry(*entry) for entry in entries], **await self._options(**options))
+
+    @operation(Role.DRAINS, prefix=("m/1", "a", "far/"), fence=FENCE)
+    async def delete_prefix(self, prefix: str, **options: Any) -> None:
+        await self._kv.delete_prefix(self._key(prefix), **await self._options(**options))
+
+    @operation(
+        Role.CHANGES,
+        4,
+        key=KEYS,
+        condition=list(map(str, Condition)),
+        version=VERSIONS,
+        then=_entries(NEAR_KEYS * 2, [*WRITES, "get"]),
+        also=Maybe(NEAR_KEYS),
+        fence=FENCE,
+    )
+    async def transaction(
+        self, key: str, condition: str, version: str, then: Json, also: str = "", **options: Any
+    ) -> None:
+        operand: int | bytes = await self._version(key, version)
+        if condition.startswith("value"):
+            entry = await self._kv.get(self._key(key)) if version == "current" else None
+            operand = entry.value if entry else b""
+        compares = [Compare(self._key(key), Condition(condition), operand)]
+        compares += [Compare(self._key(also), Condition.VERSION_GREATER, 0)] if also else []
+        entries = [await self._entry(*entry) for entry in then]
+        otherwise = Get(self._key(key)), Increment(self._key("refusals"), 1)
+        await self._kv.transaction(compares, entries, otherwise, **await self._options(**options))
+
+    @operation(
+        Role.CHANGES,
+        2,
+        entries=_entries(KEYS, ["put", "put", "delete"]),
+        token=Maybe(Dice.serial),
+        raises=Maybe([False, True]),
+    )
+    async def commit(self, entries: Json, token: int = 0, raises: bool = False) -> None:
+        writes = [await self._entry(*entry) for entry in entries]
+        name = f"{self.prefix}{token}" if token else ""
+
+        async def run_block() -> object:
+            with suppress(InterruptedError):
+                async with self.client.transaction(token=name) as transaction:
+                    for write in writes:
+                        if isinstance(write, Put):
+                            await transaction.put(write.key, write.value, ttl=write.ttl_ms and write.ttl_ms / 1000)
+                        else:
+                            await transaction.delete(write.key)
+                    if raises:
+                        raise InterruptedError
+            return await self.client.kv.get_many([write.key for write in writes])
+
+        async def call() -> None:
+            await self.check("commit", run_block(), writes, token=name, raises=raises)
+
+        await (self.idempotent(call) if token else call())
+
+    @operation(Role.READS, 2, key=KEYS, consistency=Maybe(["lease", "stale"]))
+    async def get(self, key: str, **options: Any) -> None:
+        await self._kv.get(self._key(key), **options)
+        await self._kv.get_many(list(map(self._key, KEYS)), **options)
+
+    @operation(Role.READS, start=NEAR_KEYS, limit=Maybe([1, 3]), reverse=FLAG, keys_only=FLAG, consistency=CONSISTENCY)
+    async def scan(self, start: str, **options: Any) -> None:
+        await self._scan(start=self._key(start), end=self._key("n"), **options)
+
+    @operation(Role.READS, start=NEAR_KEYS, consistency=CONSISTENCY)
+    async def count(self, start: str, **options: Any) -> None:
+        await self._kv.count(self.prefix)
+        await self._kv.count(start=self._key(start), end=self._key("n"), **options)
+
+    @operation(Role.CHANGES, 2, key=KEYS, fence=FENCE.source)
+    async def read_with_fence(self, key: str, fence: str) -> None:
+        options = await self._options(fence)
+        await reply_of(self._kv.get(self._key(key), **options))
+        await reply_of(self._kv.get_many([self._key(key)], **options))
+        await reply_of(self._kv.count(self.prefix, **options))
+        await self._scan(prefix=self.prefix, **options)
+
+    @operation(Role.READS, 2, items=(1, 2, 30), position=recent, reverse=FLAG)
+    async def continue_scan(self, items: int, position: int = 0, **options: Any) -> None:
+        """The cursor may be an old one, or that of the other direction."""
+        options |= {"prefix": self.prefix, "cursor": count_back([None, *self._cursors], position)}
+
+        async def read_page() -> Page:
+            return await self.client.kv.scan(**options).page(items)
+
+        page = await self.check("scan", read_page(), items=items, **options)
+        self._cursors += [page.cursor] if page.cursor else []
+
+    @operation(Role.CHANGES, 2, key=Maybe(NEAR_KEYS), position=recent, is_foreign=Maybe([False, False, True]))
+    async def continue_watch(self, key: str = "", position: int = 0, is_foreign: bool = False) -> None:
+        """Read the changes from the token of an earlier event, up to a new write. The token may be another watch's."""
+        watched: dict[str, Any] = {"key": self._key(key)} if key else {"prefix": self._key("")}
+        tokens = self._watch_tokens.setdefault(key, [])
+        usable = self._watch_tokens.get("", []) if is_foreign else tokens
+        watched["token"] = count_back(usable, position) if usable else None
+
+        async def read_up_to(version: int) -> list[Json]:
+            events = []
+            with _unless_compacted():
                 async for event in watch:
-                    if event.version == end and event.change == "put":
-                        self._watch_token = event.token
+                    events.append({"token": event.token} | {name: getattr(event, name) for name in EVENT_FIELDS})
+                    if event.version == version and event.change == "put":
                         break
-                    if event.change != "expire":
-                        changes.append({"change": event.change, "key": event.key, "value": event.value})
-        except Compacted:
-            raise Incomparable("other clients have filled the change feed") from None
-        return {"version": self._written(end), "changes": changes}
+            return events
+
+        async def start() -> None:
+            with _unless_compacted():
+                await watch.start()
+
+        watch = self.client.kv.watch(**watched)
+        try:
+            await self.check("start_watch", start(), **watched)
+            version = await self._kv.put(self._key(key or "watched"), b"")
+            events = await self.check("watch", read_up_to(version), **watched)
+        finally:
+            await watch.stop()
+        tokens += [event["token"] for event in events if event["change"] != "expire"]
+
+
+@contextmanager
+def _unless_compacted() -> Iterator[None]:
+    try:
+        yield
+    except Compacted:
+        raise Incomparable("other clients have filled the change feed") from None
+
+
+def _tags_in_two_shards(table: Table) -> tuple[str, str]:
+    """Return two hash tags of a sequence, which are in different shards if the cluster has several."""
+    transactions = table.side.client.txn
+    tags = ("{" + f"{table.prefix}{number}" + "}" for number in itertools.count())
+    first = next(tags)
+    shard = transactions.shard_of(first.encode())
+    return first, next(tag for tag in tags if transactions.shards == 1 or transactions.shard_of(tag.encode()) != shard)
 
 
 class Transactions(QueueTable):
@@ -208,12 +355,7 @@ class Transactions(QueueTable):
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
-        transactions = self.side.client.txn
-        tags = ("{" + f"{self.prefix}{number}" + "}" for number in itertools.count())
-        left = next(tags)
-        shard = transactions.shard_of(left.encode())
-        right = next(tag for tag in tags if transactions.shards == 1 or transactions.shard_of(tag.encode()) != shard)
-        self._tags = dict(zip(SIDES, (left, right), strict=True))
+        self._tags = dict(zip(SIDES, _tags_in_two_shards(self), strict=True))
         self._received: dict[str, list[Message]] = {side: [] for side in SIDES}
 
     def _queue(self, side: str) -> str:

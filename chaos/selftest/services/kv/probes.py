@@ -1,6 +1,6 @@
-"""The guarantees of keys, each with the probe that exercises it across a failover.
+"""The guarantees of keys, with the probes that need a staged failover, which `specification.py` cannot express.
 
-`watcher.py` checks watches all the time as well. In a run of few workloads, `side_checks.py` does so for three more.
+`watcher.py` checks watches all the time as well. In a run of few workloads, `side_checks.py` does so for atomicity.
 """
 
 import asyncio
@@ -54,24 +54,15 @@ STALE_AGE = kv_guarantee(
     bug="stale-reads-have-no-age",
     faults="pause",
 )
-APPLIED_ONCE = kv_guarantee(
-    "applied-once",
-    "A write, such as an increment, counts once although the client retries it.",
-    "The reply to a committed increment is dropped, and the client retries at the next leader.",
-    bug="applies-twice",
-)
+APPLIED_ONCE = kv_guarantee("applied-once", "A write counts once although the client retries it.", "")
+EXPIRES = kv_guarantee("expires", "A key with a TTL expires, possibly late but never early.", "")
+"""The specification covers these two. Stored histories and the simulator's side checks name them."""
 ATOMIC = kv_guarantee(
     "atomic",
     "A transaction, and a batch within one shard, takes effect as a whole or not at all.",
     "Pairs of keys are written together while their leader fails. Transactions across shards are left unfinished "
     "meanwhile, both before and after their decision.",
     bug="half-a-transaction",
-)
-EXPIRES = kv_guarantee(
-    "expires",
-    "A key with a TTL expires, possibly late but never early.",
-    "A TTL spans a failover.",
-    bug="ttl-ends-early",
 )
 WATCHED = kv_guarantee(
     "watched",
@@ -157,16 +148,6 @@ async def read_from_outdated_replica(trial: Trial) -> None:
         raise Violated(f"{claim}, but its value had been overwritten {outdated_s * 1000:.0f} ms before")
 
 
-async def retry_increment(trial: Trial) -> None:
-    kv = trial.client.kv
-    key = trial.new_name()
-    count = await trial.lose_reply_in_failover(kv.increment(key))
-    expect(count, 1, f"the result of a first increment of {key}, whose reply was lost,")
-    expect(await kv.increment(key), 2, f"the result of the second increment of {key}")
-    existed = [await kv.delete(key), await kv.delete(key)]
-    expect(existed, [True, False], f"the list of results of two deletes of {key}")
-
-
 async def write_pairs(trial: Trial) -> None:
     if trial.stage.shards == 1:
         return await _write_pairs_in_one_shard(trial)
@@ -191,21 +172,6 @@ async def _write_pairs_in_one_shard(trial: Trial) -> None:
     first_halves = {item.value async for item in kv.scan(prefix=f"{prefix}a/")}
     second_halves = {item.value async for item in kv.scan(prefix=f"{prefix}b/")}
     expect(len(first_halves ^ second_halves), 0, f"the number of half-written pairs under {prefix}")
-
-
-async def expire_keys(trial: Trial) -> None:
-    kv = trial.client.kv
-
-    async def start(key: str, ttl_s: float) -> None:
-        await kv.put(key, "1", ttl=ttl_s)
-        has_kept_ttl = await kv.increment(key) == 2
-        if not has_kept_ttl:  # The key had expired already, and the increment has created one without a TTL.
-            await kv.delete(key)
-
-    async def has_expired(key: str) -> bool:
-        return await kv.get(key) is None
-
-    await steps.check_timers(trial, "TTL", start, has_expired)
 
 
 async def watch_through_failover(trial: Trial) -> None:
@@ -288,9 +254,7 @@ PROBES = (
         "a replica that was cut off reported its age",
         OnFailover(asks_deposed=True),
     ),
-    Scenario(APPLIED_ONCE, retry_increment, "an increment whose reply was lost counted once"),
     Scenario(ATOMIC, write_pairs, "no pair of keys was half written"),
-    Scenario(EXPIRES, expire_keys, "keys expired, and none early"),
     Scenario(WATCHED, watch_through_failover, "an open and a resumed watch saw each change once"),
     Scenario(DURABLE, write_during_slow_syncs, steps.WAITED_FOR_SYNCS, steps.DURING_SLOW_SYNCS),
     Scenario(DURABLE, write_to_doomed_leader, steps.KEPT_WITHOUT_LEADER, steps.BEFORE_POWER_CUT),

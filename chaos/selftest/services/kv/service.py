@@ -1,9 +1,9 @@
 """How the harness checks keys."""
 
-from tenfold.chaos.selftest.sequences.guarantee import transparency
+from tenfold.chaos.selftest.sequences.guarantee import conformance, transparency
 from tenfold.chaos.selftest.service import Service
 from tenfold.chaos.selftest.services.kv.journeys import JOURNEYS
-from tenfold.chaos.selftest.services.kv.probes import PROBES
+from tenfold.chaos.selftest.services.kv.probes import APPLIED_ONCE, EXPIRES, PROBES
 
 SERVICE = Service(
     "kv",
@@ -14,5 +14,10 @@ SERVICE = Service(
         "durable": "linearizable atomic expires swept",
         "linearizable": "lease-reads applied-once",
         "swept": "expires watched",
+    },
+    conformance=conformance("kv", bug="deletes-always-find-their-key"),
+    replaced_probes={
+        APPLIED_ONCE: "an increment whose reply was lost counted once",
+        EXPIRES: "keys expired, and none early",
     },
 )

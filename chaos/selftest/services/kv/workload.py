@@ -1,6 +1,6 @@
 """The `kv` workload: clients put, get, compare-and-set and delete a few keys, which must be linearizable.
 
-This is the generic register workload, with a watcher of its keys and the side checks of counters, TTLs and pairs.
+This is the generic register workload, with a watcher of its keys and the side checks of pairs.
 The simulator runs the same parts in `sim/services/kv`.
 """
 
@@ -32,10 +32,10 @@ from tenfold.client.kv import Kv
 from tenfold.client.kv.results import Delete
 from tenfold.cluster.errors import TenfoldError
 
-SIDE_CHECKS = ("count", "expire", "pair", "look_at_pairs")
+SIDE_CHECKS = ("pair", "look_at_pairs")
 """The check of stale reads is left to a probe, because it assumes that messages are not delayed."""
 SIDE_CHECKED_SHARDS_MAX = 3
-"""Each shard's side checks send about 25 requests a second, which would add up to a third of the workload."""
+"""Each shard's side checks add to the requests of the workload."""
 DELETE_WEIGHT = 6
 IMPATIENT_SHARE = 0.025
 """The share of writes whose caller gives up after one of `PATIENCES_S`.

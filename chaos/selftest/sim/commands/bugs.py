@@ -276,7 +276,7 @@ def seeds_in_search_order(profile: str) -> Iterator[int]:
 def case_for(seed: int, bug: Bug) -> Case:
     """Return the case that runs a seed with the bug's faults and workload."""
     from tenfold.chaos.nemesis.catalog import FAULTS
-    from tenfold.chaos.selftest.sequences.guarantee import FAULT_TRANSPARENT
+    from tenfold.chaos.selftest.sequences.guarantee import CONFORMS, FAULT_TRANSPARENT
     from tenfold.chaos.selftest.sim.case import Case
     from tenfold.chaos.selftest.sim.commands.settings import fault_names
     from tenfold.chaos.selftest.sim.faults.schedule import expand_groups
@@ -289,7 +289,7 @@ def case_for(seed: int, bug: Bug) -> Case:
     options = Options(seed=seed, duration_s=duration_s, kinds=kinds, workload=bug.workload)
     if bug.found_by:
         options = msgspec.structs.replace(options, workload=bug.found_by.partition("-")[0])
-        if bug.found_by.endswith(FAULT_TRANSPARENT):
+        if bug.found_by.endswith((CONFORMS, FAULT_TRANSPARENT)):
             options = msgspec.structs.replace(options, duration_s=SEQUENCES_DURATION_S_MAX).for_sequences()
         else:
             options = msgspec.structs.replace(options, failovers=failovers_for(kinds), guarantee=bug.found_by)

@@ -23,6 +23,15 @@ CLASSES = {
 """A service's API is what its class defines, and those inherited methods that the blocking client offers."""
 
 
+NO_SETTINGS = {"self", "deadline_s"}
+
+
+def public_methods(service):
+    names = {name for owner in CLASSES[service] for name in vars(owner) if not name.startswith("_")}
+    methods = {name: getattr(CLASSES[service][0], name, None) for name in names}
+    return {name: method for name, method in methods.items() if getattr(method, "__name__", "") == name}
+
+
 async def run_every_operation(table, side, number):
     draws = dice.Dice(f"{table.name}/{number}", side.conditions)
     objects = table(side, number)

@@ -53,9 +53,7 @@ def test_lost_replies_show_a_retry_that_takes_effect_again(monkeypatch):
     monkeypatch.setattr(ServiceView, "put_new", ServiceView.put)
     with inject_bug(ALL_BUGS["applies-twice"]):
         result = run_seed(msgspec.structs.replace(with_failovers("kv", duration_s=30), kinds=()))
-    assert results_of(result) == {"kv-fault-transparent": "violated"}
-    differences = [reason for reason in result.reasons if reason.startswith("kv-fault-transparent")]
-    assert "first reply lost" in differences[0]
+    assert any(reason.startswith("kv-") and "first reply lost" in reason for reason in result.reasons)
 
 
 @pytest.mark.parametrize(("hangs", "expected"), [(True, "undecided"), (False, "held")])
@@ -63,9 +61,9 @@ def test_a_write_may_be_aborted_after_healing_but_must_not_hang(monkeypatch, han
     failures = iter(range(3))
 
     async def remove(self):
-        if not self.side.is_twin and hangs:
+        if hangs:
             await asyncio.Event().wait()
-        if not self.side.is_twin and next(failures, None) is not None:
+        if next(failures, None) is not None:
             raise TenfoldError(Code.TRANSACTION_ABORTED)
 
     monkeypatch.setattr(kv.TABLES[0], "remove", remove)
@@ -73,22 +71,22 @@ def test_a_write_may_be_aborted_after_healing_but_must_not_hang(monkeypatch, han
 
 
 @pytest.mark.parametrize(
-    ("error", "on_twin", "failures", "expected"),
+    ("error", "failures", "expected"),
     [
-        (TenfoldError(Code.UNAVAILABLE), False, math.inf, "undecided"),
-        (TenfoldError(Code.UNAVAILABLE), True, math.inf, "undecided"),
-        (TenfoldError(Code.UNAVAILABLE), False, 4, "held"),
-        (TenfoldError(Code.CONDITION_FAILED, "SlowDown"), False, math.inf, "undecided"),
-        (TenfoldError(Code.CONDITION_FAILED, "SlowDown"), False, 4, "held"),
+        (TenfoldError(Code.UNAVAILABLE), math.inf, "undecided"),
+        (TenfoldError(Code.UNAVAILABLE), 4, "held"),
+        (TenfoldError(Code.CONDITION_FAILED, "SlowDown"), math.inf, "undecided"),
+        (TenfoldError(Code.CONDITION_FAILED, "SlowDown"), 4, "held"),
     ],
 )
-def test_a_write_that_failed_under_faults_must_work_after_healing(monkeypatch, error, on_twin, failures, expected):
+def test_a_write_that_failed_under_faults_must_work_after_healing(monkeypatch, error, failures, expected):
     attempts = []
 
     async def write(self):
-        if self.number % VARIANTS == 1 and (on_twin or not self.side.is_twin):
+        if self.number % VARIANTS == 1:
             attempts.append(self.prefix)
             if len(attempts) <= failures:
+                self.has_lost_track = True
                 raise error
 
     def draw_round(self):

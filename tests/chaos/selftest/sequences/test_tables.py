@@ -15,19 +15,12 @@ from tenfold.client.cache.connection import Connection
 from tenfold.client.clusters import create_client
 from tenfold.client.lock.arguments import LockOptions
 from tenfold.node.engines.cache.commands.table import PUBLIC
-from tests.chaos.selftest.sequences.operations import CLASSES, run_every_operation
+from tests.chaos.selftest.sequences.operations import CLASSES, NO_SETTINGS, public_methods, run_every_operation
 
 pytestmark = pytest.mark.long
 
-NO_SETTINGS = {"self", "deadline_s"}
 SERVER_COMMANDS_THAT_WRITE = {"FLUSHDB", "FLUSHALL", "EXEC", "EVAL", "EVALSHA", "FUNCTION", "FCALL", "CACHE"}
 SEQUENCES = 4
-
-
-def public_methods(service):
-    names = {name for owner in CLASSES[service] for name in vars(owner) if not name.startswith("_")}
-    methods = {name: getattr(CLASSES[service][0], name, None) for name in names}
-    return {name: method for name, method in methods.items() if getattr(method, "__name__", "") == name}
 
 
 def required_names(service):

@@ -232,36 +232,3 @@ def drawn_limits():
     ranges = {limit.name: st.integers(*limit.metadata["test_range"]) for limit in fields(Limits)}
     drawn = {name: numbers for name, numbers in ranges.items() if BOUNDS.fullmatch(name)}
     return st.fixed_dictionaries(drawn).map(lambda bounds: tiny(**bounds))
-
-
-class KvModel:
-    """A simple model of the key-value machine: key -> (value, version, expires_ms)."""
-
-    def __init__(self):
-        self.rows = {}
-
-    def operate(self, op, index, now_ms):
-        value, version, expires_ms = self.rows.get(op.key, (b"", 0, 0))
-        if op.kind == KvOp.GET:
-            return KvOpResult(found=version > 0, version=version, value=value)
-        if op.kind in (KvOp.COMPARE_AND_SET, KvOp.COMPARE_AND_DELETE) and version != op.expected_version:
-            return KvOpResult(code=Code.VERSION_MISMATCH, version=version)
-        if op.kind in (KvOp.DELETE, KvOp.COMPARE_AND_DELETE):
-            existed = self.rows.pop(op.key, None) is not None
-            return KvOpResult(found=existed, version=index if existed else 0)
-        new_ms = now_ms + op.ttl_ms if op.ttl_ms else 0
-        if op.kind != KvOp.INCREMENT:
-            self.rows[op.key] = (op.value, index, new_ms)
-            return KvOpResult(version=index)
-        text = value.decode("latin-1") if version else "0"
-        plain = text.removeprefix("-")
-        if not (plain.isascii() and plain.isdigit() and len(plain) <= 19 and -(2**63) <= int(text) < 2**63):
-            return KvOpResult(code=Code.NOT_A_NUMBER, version=version)
-        number = int(text) + op.delta
-        if not -(2**63) <= number < 2**63:
-            return KvOpResult(code=Code.NUMBER_OVERFLOW, version=version)
-        self.rows[op.key] = (str(number).encode(), index, new_ms or expires_ms)
-        return KvOpResult(version=index, number=number)
-
-    def expire(self, now_ms):
-        self.rows = {key: row for key, row in self.rows.items() if not 0 < row[2] <= now_ms}
