@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from tenfold.chaos.base.run_directory import create_run_directory
+from tenfold.chaos.run_command.command import PRESETS_HELP, run_command
 from tenfold.chaos.run_command.options import Duration, Out, Require, Seed, Verbose, parse_required
-from tenfold.chaos.run_command.presets import INTERRUPTED_MESSAGE, RUN_HELP, run_app
 from tenfold.chaos.run_command.run import print_verdict
 from tenfold.chaos.selftest.duration import parse_duration
 from tenfold.client.cli.command import DEFAULT_DIRECTORY, Dir, Group, command
@@ -28,10 +28,11 @@ if TYPE_CHECKING:
 
 # Commands import the experiment and the checkers late, so that other `tenfold` commands start fast.
 
+INTERRUPTED_MESSAGE = "interrupted; undoing the faults"
 
 app = typer.Typer(no_args_is_help=True, epilog=CHOOSING_FAULTS, cls=Group.with_extension_commands("chaos"))
 nemesis_app = typer.Typer(no_args_is_help=True, cls=Group)
-app.add_typer(run_app, name="run", help=RUN_HELP, rich_help_panel=GUARANTEES)
+command(app, "run", interrupted=INTERRUPTED_MESSAGE, epilog=PRESETS_HELP, rich_help_panel=GUARANTEES)(run_command)
 app.add_typer(
     nemesis_app,
     name="nemesis",

@@ -1,7 +1,7 @@
 """The arguments of `tenfold chaos run`, and how they become the options of an experiment.
 
-An argument that the user has passed is final. Any other has the default of its preset, unless another argument
-*implies* a value: `with_implied_values` has all those rules.
+Each argument comes from the first of these that has it: the command line, the experiment file, --quick, the preset,
+the workload, and `RunArguments`.
 """
 
 from collections.abc import Mapping
@@ -9,16 +9,14 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
-import typer
-
 from tenfold.chaos.base.run_directory import to_directory_name
 from tenfold.chaos.nemesis.catalog import runs_in_rounds
 from tenfold.chaos.run_command.options import (
     Duration,
+    Experiment,
     FailFast,
     Faults,
     Fencing,
-    File,
     Junit,
     LockTtl,
     Out,
@@ -42,17 +40,18 @@ from tenfold.chaos.run_command.options import (
     parse_required,
     parse_workloads,
 )
+from tenfold.chaos.run_command.presets import DEFAULT_PRESET, PRESETS, QUICK_DEFAULTS, Preset
 from tenfold.chaos.selftest.duration import parse_duration
 from tenfold.chaos.selftest.workloads.registry import (
     DEFAULT_WORKLOAD,
     FILE_FAULTS,
     LOCK_WORKLOAD,
     is_workload_file,
+    load_spec,
     workloads_with,
 )
 from tenfold.client.cli.cluster.options import (
     USUAL_REPLICAS,
-    USUAL_REPLICAS_HELP,
     ElectionTimeout,
     Leaders,
     Sync,
@@ -63,79 +62,104 @@ from tenfold.client.cli.cluster.options import (
     replicas_option,
     shards_option,
 )
-from tenfold.client.cli.command import was_passed
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.faults.commands import RUN
+from tenfold.cluster.service_names import respell
 from tenfold.cluster.topology import parse_topology
 
 if TYPE_CHECKING:
     from tenfold.chaos.selftest.experiment import Options
 
-DEFAULT_FAULTS = "kill"
 FILE_STEPS_PER_S = 200
+SELECTING_OPTIONS = frozenset({"experiment", "workload", "faults", "lock_ttl"})
+"""Without any of these, the default preset runs."""
 
 
 @dataclass(frozen=True)
-class RunArguments:
-    """The command line. Each field from `file` on is an option, of which a preset offers a subset."""
+class RunOptions:
+    """The command line, in the order of its help."""
 
-    name: str = ""
-    """The name of the preset or of the file, with which the directory of the results begins. It is empty for `any`."""
-    in_groups: bool = False
-    """Whether the workloads run in groups, one after the other."""
-    file: File = None
+    experiment: Experiment = None
     workload: Workloads = DEFAULT_WORKLOAD
-    faults: Faults = DEFAULT_FAULTS
-    nodes: Annotated[int, nodes_option()] = 5
+    faults: Faults = "kill"
     duration: Duration = "60s"
-    rounds: Rounds = 0
+    quick: Quick = False
     seed: Seed = None
     out: Out = None
-    replicas: Annotated[int | None, replicas_option(USUAL_REPLICAS_HELP)] = None
-    shards: Annotated[int, shards_option()] = 12
-    fencing: Fencing = True
-    lock_ttl: LockTtl = None
-    strict_timing: StrictTiming = False
-    directory: RunningCluster = None
-    zones: Zones = None
-    zone_rtt: ZoneRtt = None
-    leaders: Leaders = None
-    election_timeout: ElectionTimeout = None
-    repeat: Repeat = None
     require: Require = None
-    bug: PlantedBug = None
-    sync: Sync = True
-    shipped_limits: ShippedLimits = False
-    rate: Rate = None
-    quick: Quick = False
     fail_fast: FailFast = False
     verbose: Verbose = False
     junit: Junit = None
+    nodes: Annotated[int, nodes_option("Default: 5.")] = 5
+    replicas: Annotated[int | None, replicas_option(f"Default: {USUAL_REPLICAS}.")] = None
+    shards: Annotated[int, shards_option("Default: 12.")] = 12
+    election_timeout: ElectionTimeout = None
+    zones: Zones = None
+    zone_rtt: ZoneRtt = None
+    leaders: Leaders = None
+    directory: RunningCluster = None
+    repeat: Repeat = None
+    rounds: Rounds = 0
+    rate: Rate = None
+    lock_ttl: LockTtl = None
+    fencing: Fencing = True
+    strict_timing: StrictTiming = False
+    sync: Sync = True
+    shipped_limits: ShippedLimits = False
+    bug: PlantedBug = None
 
 
-def with_implied_values(
-    arguments: RunArguments, context: typer.Context, quick_defaults: Mapping[str, object]
-) -> RunArguments:
-    """Apply what --quick, `zone`, an experiment file, --lock-ttl and a workload file imply. A later one prevails."""
+@dataclass(frozen=True)
+class RunArguments(RunOptions):
+    """The options with their defaults, and what follows from the name of the experiment."""
 
-    def imply(values: Mapping[str, Any]) -> RunArguments:
-        return replace(arguments, **{name: value for name, value in values.items() if not was_passed(context, name)})
+    name: str = ""
+    """The name of the preset or of the file, with which the directory of the results begins."""
+    file: Path | None = None
+    in_groups: bool = False
+    """Whether the workloads run in groups, one after the other."""
+    typed: frozenset[str] = frozenset()
+    """The options that were on the command line."""
 
-    if arguments.quick:
-        arguments = imply(quick_defaults)
-    if arguments.name == "zone" and not arguments.file:
-        arguments = imply({"workload": f"{DEFAULT_WORKLOAD},{LOCK_WORKLOAD}"})
-        arguments = imply({} if was_passed(context, "duration") else {"rounds": 1})
-    if arguments.file:
-        arguments = imply(_read_experiment_file(arguments.file))
-    if arguments.lock_ttl is not None and not arguments.name and arguments.workload == DEFAULT_WORKLOAD:
-        arguments = imply({"workload": LOCK_WORKLOAD})
-    if is_workload_file(arguments.workload):
-        name = arguments.name or to_directory_name(Path(arguments.workload).stem)
-        arguments = imply({"name": name, "rate": arguments.rate or FILE_STEPS_PER_S})
-        if not arguments.file and arguments.faults == DEFAULT_FAULTS:
-            arguments = imply({"faults": FILE_FAULTS})
-    return arguments
+
+def resolve(typed: Mapping[str, Any]) -> RunArguments:
+    """Return the arguments for the options on a command line. Raises InvalidArgument for an unknown name."""
+    name = typed.get("experiment", "any" if typed.keys() & SELECTING_OPTIONS else DEFAULT_PRESET)
+    preset = PRESETS.get(name, Preset("", {}))
+    values: dict[str, Any] = {"workload": LOCK_WORKLOAD} if "lock_ttl" in typed else {}
+    values |= preset.defaults
+    if "duration" in typed and "duration" not in preset.defaults:  # Its rounds only stood for a duration.
+        values.pop("rounds", None)
+    if typed.get("quick"):
+        values |= {**QUICK_DEFAULTS, **preset.quick_defaults}
+    values |= ({"name": name} if preset.defaults else {}) if name in PRESETS else _read_name(name)
+    values |= typed
+    arguments = RunArguments(**values, typed=frozenset(typed))
+    return replace(arguments, **(_defaults_of_workload(arguments.workload) | values))
+
+
+def is_experiment_file(name: str) -> bool:
+    from tenfold.chaos.nemesis.file_format import SUFFIXES
+
+    return name.lower().endswith(SUFFIXES)
+
+
+def _read_name(name: str) -> dict[str, object]:
+    """Return the arguments that a name other than a preset's stands for."""
+    if is_experiment_file(name):
+        return _read_experiment_file(Path(name))
+    workloads = workloads_with("workload")
+    if not is_workload_file(name) and respell(name.partition(",")[0], workloads) not in workloads:
+        choices = f"a preset ({', '.join(PRESETS)}), a workload ({', '.join(workloads)}) or a YAML file"
+        raise invalid("experiment", f"{name!r} is not {choices}")
+    return {"workload": name}
+
+
+def _defaults_of_workload(text: str) -> dict[str, Any]:
+    if is_workload_file(text):
+        return {"name": to_directory_name(Path(text).stem), "rate": FILE_STEPS_PER_S, "faults": FILE_FAULTS}
+    first, *others = parse_workloads(text)
+    return {} if others else {"faults": load_spec(first).default_faults}
 
 
 def _read_experiment_file(path: Path) -> dict[str, object]:
@@ -144,6 +168,7 @@ def _read_experiment_file(path: Path) -> dict[str, object]:
 
     file = ExperimentFile(path, RUN)
     return {
+        "file": path,
         "nodes": file.cluster.nodes,
         "shards": file.cluster.shards,
         "replicas": file.cluster.replicas,
@@ -158,7 +183,7 @@ def _read_experiment_file(path: Path) -> dict[str, object]:
     }
 
 
-def to_options(arguments: RunArguments, context: typer.Context) -> Options:
+def to_options(arguments: RunArguments) -> Options:
     """Return the options of the experiment. Raises InvalidArgument for a bad argument, or for two that conflict."""
     from tenfold.chaos.selftest import experiment
     from tenfold.chaos.selftest.workloads.requirements import require_file_for_client_faults, require_timing_checks
@@ -176,7 +201,7 @@ def to_options(arguments: RunArguments, context: typer.Context) -> Options:
     if not arguments.fencing and LOCK_WORKLOAD not in workloads:
         raise invalid("--no-fencing", f"applies only to the workload {LOCK_WORKLOAD}")
     has_rounds = any(map(runs_in_rounds, faults))
-    if was_passed(context, "rounds") and not has_rounds:
+    if "rounds" in arguments.typed and not has_rounds:
         raise invalid("--rounds", "applies only to faults that run in rounds, such as power; use --duration instead")
     # Frequent flushes would save what --no-sync is meant to lose.
     small_limits = arguments.sync and not arguments.shipped_limits
@@ -201,7 +226,7 @@ def to_options(arguments: RunArguments, context: typer.Context) -> Options:
         is_quick=arguments.quick,
         fails_fast=arguments.fail_fast,
         file=str(arguments.file or ""),
-        has_faults_of_file=arguments.file is not None and not was_passed(context, "faults"),
+        has_faults_of_file=arguments.file is not None and "faults" not in arguments.typed,
         small_limits=small_limits,
         aims_faults=small_limits,  # With the shipped limits, a fault would wait in vain for a flush or a snapshot.
         # Feeds of the shipped size take long to compare.

@@ -13,7 +13,6 @@ from pathlib import Path
 from statistics import mean
 
 import msgspec
-import typer
 
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
 from tenfold.chaos.base.run_directory import to_directory_name
@@ -118,7 +117,7 @@ def _plan_runs(options: experiment.Options, first_seed: int, count: int) -> list
     return [with_timeline(own, nodes, options.zones[: options.nodes]) for own in seeded]
 
 
-def _plan(varied: str | None, variants: Sequence[tuple[Choice, RunArguments]], context: typer.Context) -> list[_Series]:
+def _plan(varied: str | None, variants: Sequence[tuple[Choice, RunArguments]]) -> list[_Series]:
     """Check the options of every variant before any runs. Raises InvalidArgument."""
     _, arguments = variants[0]
     if arguments.directory is not None or target_in_environment():
@@ -129,7 +128,7 @@ def _plan(varied: str | None, variants: Sequence[tuple[Choice, RunArguments]], c
         raise invalid(varied or "repeat", "`all` cannot be compared; name some of its workloads with --workload")
     series: list[_Series] = []
     for choice, arguments in variants:
-        options = msgspec.structs.replace(to_options(arguments, context), is_variant=varied is not None)
+        options = msgspec.structs.replace(to_options(arguments), is_variant=varied is not None)
         first_seed = series[0].options[0].seed if series else options.seed
         runs = _plan_runs(options, first_seed, arguments.repeat or REPEATS)
         label = f"{varied.replace('_', ' ').replace('ttl', 'TTL')} {choice.value}" if varied else "all runs"
@@ -139,11 +138,9 @@ def _plan(varied: str | None, variants: Sequence[tuple[Choice, RunArguments]], c
     return series
 
 
-async def compare(
-    varied: str | None, variants: Sequence[tuple[Choice, RunArguments]], context: typer.Context, output: Output
-) -> int:
+async def compare(varied: str | None, variants: Sequence[tuple[Choice, RunArguments]], output: Output) -> int:
     """Run and compare the variants, and return the exit code of the worst verdict."""
-    series = _plan(varied, variants, context)
+    series = _plan(varied, variants)
     _, arguments = variants[0]
     notes = [variant.choice.note for variant in series if variant.choice.note]
     if varied == "lock_ttl" and not any(entry.kind in TIMED_HOLDER_FAULTS for entry in series[0].options[0].timeline):

@@ -17,153 +17,48 @@ from tenfold.chaos.selftest.workloads.registry import (
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.faults.commands import RUN, describe_other_commands
 from tenfold.cluster.ring.zones import ZONES_MIN
-from tenfold.cluster.service_names import respell, spellings_of
+from tenfold.cluster.service_names import respell
 from tenfold.cluster.topology import Topology
 
-
-def _list_workloads() -> str:
-    """Name each workload, and also its service or its preset if that is spelled differently."""
-    services = {*workloads_with("service"), *workloads_with("experiment")}
-    aliases = {other: service for service in services for other in spellings_of(service)[1:]}
-    return ", ".join(f"{name} (or {aliases[name]})" if name in aliases else name for name in workloads_with("workload"))
-
-
-def _list_faults(*, in_rounds: bool) -> str:
-    return ", ".join(name for name, fault in FAULTS.items() if bool(fault.rounds) == in_rounds)
-
-
-Duration = Annotated[
-    str, typer.Option(help="Inject faults for this long, such as 60s or 5m. A round that has started is finished.")
-]
-File = Annotated[
-    Path | None,
-    typer.Argument(help="An experiment file in YAML, with a timeline of faults. Options replace its values."),
+Experiment = Annotated[
+    str | None,
+    typer.Argument(metavar="NAME", help="A preset, a workload or an experiment file. Options replace its values."),
 ]
 Workloads = Annotated[
-    str,
-    typer.Option(
-        "--workload",
-        metavar="NAMES",
-        help=f"Run your own workload file, FILE.py, or these comma-separated workloads: {_list_workloads()}.",
-    ),
+    str, typer.Option("--workload", metavar="NAMES", help="Run these workloads, such as kv,queue, or your own FILE.py.")
 ]
-Faults = Annotated[
-    str,
-    typer.Option(
-        help=f"Inject these comma-separated faults: {_list_faults(in_rounds=False)}. These run in rounds after the "
-        f"others: {_list_faults(in_rounds=True)}. `tenfold docs reference/faults` describes them. A workload file "
-        "gets kill, pause and partition by default, of nodes and of clients."
-    ),
-]
-Seed = Annotated[
-    int | None,
-    typer.Option(help="Use this seed to repeat a workload and fault schedule. Default: a random seed.", min=0),
-]
-Out = Annotated[
-    Path | None, typer.Option(help="Write the results to this directory. Default: a directory under build/chaos.")
+Faults = Annotated[str, typer.Option(metavar="NAMES", help="Inject these faults; see `tenfold docs reference/faults`.")]
+Duration = Annotated[str, typer.Option(help="Inject faults for this long, such as 60s or 5m.")]
+Seed = Annotated[int | None, typer.Option(help="Repeat the load and faults of this seed. Default: random.", min=0)]
+Out = Annotated[Path | None, typer.Option(help="Write the results to this directory. Default: one under build/chaos.")]
+Quick = Annotated[
+    bool, typer.Option("--quick", help="Answer in about a minute, with few faults and without the slow checks.")
 ]
 Require = Annotated[
     str | None,
-    typer.Option(
-        metavar="NAMES",
-        help="Give the verdict unknown unless these comma-separated guarantees were exercised. `all` means those of "
-        "the workloads, `transparent` those of the generated sequences, and `cluster` those of the cluster. "
-        "Default: none.",
-    ),
+    typer.Option(metavar="NAMES", help="Give the verdict unknown unless these guarantees, or all, were exercised."),
 ]
-Rounds = Annotated[
-    int,
-    typer.Option(
-        help="Run this many rounds of each fault that runs in rounds. 0 runs as many as start within --duration.",
-        min=0,
-    ),
+FailFast = Annotated[bool, typer.Option("--fail-fast", help="End the faults at the first violation.")]
+Verbose = Annotated[bool, typer.Option("--verbose", help="Also print every guarantee, the counters and the steps.")]
+Junit = Annotated[
+    Path | None, typer.Option(metavar="FILE", help="Write a test case for each guarantee to this JUnit XML file.")
 ]
-Repeat = Annotated[
-    int | None,
-    typer.Option(
-        help="Run each variant this many times, with consecutive seeds, and report the range of each figure. "
-        "Default: 3 if an option has several values, and otherwise one ordinary run.",
-        min=1,
-        max=100,
-    ),
-]
-Fencing = Annotated[
-    bool,
-    typer.Option(
-        help="Check fencing tokens on writes under a lock. Turn this off to see the stale writes that fencing prevents."
-    ),
-]
+RunningCluster = Annotated[Path | None, typer.Option("--dir", help="Use the empty, running cluster in this directory.")]
+Repeat = Annotated[int | None, typer.Option(help="Run each variant this many times. Default: 3.", min=1, max=100)]
+Rounds = Annotated[int, typer.Option(help="Run this many rounds of faults such as power. 0 fills --duration.", min=0)]
+Rate = Annotated[int | None, typer.Option(help="Share this many operations per second among the workloads.", min=1)]
 LockTtl = Annotated[
-    str | None,
-    typer.Option(
-        metavar="DURATION",
-        help="Give the leases of the lock workload's holders this TTL, from 500ms to 60s. Without --workload, this "
-        "selects `lock`. Default: 500ms to 4s at random, and 2s for a holder that a timeline hits.",
-    ),
+    str | None, typer.Option(metavar="DURATION", help="Give lock holders this TTL: 500ms to 60s. Default: at random.")
 ]
+Fencing = Annotated[bool, typer.Option(help="Check fencing tokens on writes under a lock.")]
 StrictTiming = Annotated[
-    bool,
-    typer.Option(
-        "--strict-timing",
-        help="Also report a lock that is freed over 500 ms late, or a short lease that a rolling restart costs. "
-        "This needs a quiet host.",
-    ),
-]
-PlantedBug = Annotated[
-    str | None,
-    typer.Option(
-        metavar="NAME",
-        help="Plant this bug in the temporary cluster, to see a check fail. `tenfold docs reference/guarantees` "
-        "names one for each guarantee. Default: none.",
-    ),
+    bool, typer.Option("--strict-timing", help="Also report a lock that is freed late. This needs a quiet host.")
 ]
 ShippedLimits = Annotated[
-    bool,
-    typer.Option(
-        "--shipped-limits",
-        help="Keep the usual sizes of the log and the change feed. By default, a temporary cluster gets small ones, "
-        "so that a short run reaches flushes and snapshots.",
-    ),
+    bool, typer.Option("--shipped-limits", help="Keep the usual sizes of the log and the change feed, not small ones.")
 ]
-Rate = Annotated[
-    int | None,
-    typer.Option(
-        help="Share this many operations per second among the workloads. Those with their own processes or large "
-        "objects keep their own pace. Five or more workloads leave up to 72 of them to their generated sequences. "
-        "Default: 800, in `all` 60 for each workload, and 200 steps for a workload file.",
-        min=1,
-    ),
-]
-Quick = Annotated[
-    bool,
-    typer.Option(
-        "--quick",
-        help="Answer in about a minute: inject each kind of fault only once or twice, and skip the slow checks. Unless "
-        "a preset, a workload or a file is named, check the six core services under kills.",
-    ),
-]
-FailFast = Annotated[
-    bool,
-    typer.Option(
-        "--fail-fast",
-        help="End the faults at the first violation that shows during the run. Then heal the cluster, and report.",
-    ),
-]
-Verbose = Annotated[
-    bool,
-    typer.Option("--verbose", help="Also print every guarantee, the counters and the steps of the run."),
-]
-Junit = Annotated[
-    Path | None,
-    typer.Option(metavar="FILE", help="Write a test case for each guarantee to this JUnit XML file. Default: no file."),
-]
-RunningCluster = Annotated[
-    Path | None,
-    typer.Option(
-        "--dir",
-        help="Use the empty, running cluster in this directory. Default: that of TENFOLD_ADDRESS, or else a temporary "
-        "one.",
-    ),
+PlantedBug = Annotated[
+    str | None, typer.Option(metavar="NAME", help="Plant a bug from `tenfold docs reference/guarantees`.")
 ]
 
 

@@ -7,12 +7,9 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-import typer
-
 from tenfold.chaos.base.run_directory import create_run_directory
 from tenfold.chaos.nemesis.catalog import fault_named
 from tenfold.chaos.nemesis.entry import Entry
-from tenfold.chaos.nemesis.faults.outages import KillAll, PowerCut
 from tenfold.chaos.nemesis.faults.process import Kill
 from tenfold.chaos.run_command.arguments import RunArguments, to_options
 from tenfold.chaos.run_command.options import (
@@ -21,7 +18,6 @@ from tenfold.chaos.run_command.options import (
 from tenfold.chaos.selftest.workloads.registry import (
     is_workload_file,
 )
-from tenfold.client.cli.command import was_passed
 from tenfold.client.cli.lookup import DEFAULT_DIRECTORY, open_cluster
 from tenfold.client.cli.output import Exit, Failure, Output, error_message, exit_code, fail, note
 from tenfold.cluster.errors import Code, TenfoldError, invalid
@@ -99,31 +95,18 @@ def create_results(options: Options, arguments: RunArguments) -> Path:
 
     if arguments.junit is not None:
         begin_junit(arguments.junit)
-    results = create_run_directory(arguments.out, f"{arguments.name or '-'.join(options.workloads)}-{options.seed}")
-    if not arguments.name:
-        _note_omitted_services(options.workloads)
-    return results
+    if not arguments.typed & {"experiment", "workload"} and not arguments.name:
+        note(f"this run has only the workload {arguments.workload}; `tenfold chaos run services` has all six services")
+    return create_run_directory(arguments.out, f"{arguments.name or '-'.join(options.workloads)}-{options.seed}")
 
 
-def _note_omitted_services(workloads: Iterable[str]) -> None:
-    """Name the core services that the workloads leave out.
-
-    A bare `chaos run` checks all six. With an option such as --nodes it checks only keys, which is easy to overlook.
-    """
-    from tenfold.chaos.selftest.service import CORE_SERVICES, services_of
-
-    if omitted := [service for service in CORE_SERVICES if service not in services_of(workloads)]:
-        advice = "`tenfold chaos run services` checks all six core services"
-        note(f"this run leaves out {', '.join(omitted)}; {advice}")
-
-
-async def run(arguments: RunArguments, context: typer.Context, output: Output) -> int:
+async def run(arguments: RunArguments, output: Output) -> int:
     """Run an experiment on a temporary cluster or a running one, print its verdict, and return the exit code."""
     from tenfold.chaos.base.saved_settings import keeping_settings
     from tenfold.chaos.selftest import experiment
     from tenfold.chaos.selftest.workloads.requirements import require_programs
 
-    options = to_options(arguments, context)
+    options = to_options(arguments)
     if arguments.directory is None and not target_in_environment():
         nodes = [f"n{number}" for number in range(1, options.nodes + 1)]
         options = with_timeline(options, nodes, options.zones[: options.nodes])
@@ -136,7 +119,7 @@ async def run(arguments: RunArguments, context: typer.Context, output: Output) -
         with reserving_violation_code():
             directory = arguments.directory or DEFAULT_DIRECTORY
             async with open_cluster(directory) as cluster:
-                options = await _prepare_running_cluster(cluster, options, context)
+                options = await _prepare_running_cluster(cluster, options, arguments)
                 results = create_results(options, arguments)
                 run_on = partial(experiment.run_on, cluster)
                 async with keeping_settings(cluster, directory):
@@ -171,7 +154,7 @@ def with_timeline(options: Options, nodes: list[str], zones: Iterable[str]) -> O
     return options
 
 
-async def _prepare_running_cluster(cluster: ClusterHandle, options: Options, context: typer.Context) -> Options:
+async def _prepare_running_cluster(cluster: ClusterHandle, options: Options, arguments: RunArguments) -> Options:
     """Mark a running cluster as used by an experiment, and return the options with its size and the faults it allows.
 
     Raises InvalidArgument if the user passed a cluster size or if a remaining fault cannot be injected into this
@@ -187,17 +170,17 @@ async def _prepare_running_cluster(cluster: ClusterHandle, options: Options, con
     if not options.sync:
         raise invalid("sync", "--no-sync needs a temporary cluster; omit --dir, and unset TENFOLD_ADDRESS")
     for size_option in ("nodes", "replicas", "shards", "zones"):
-        if was_passed(context, size_option):
+        if size_option in arguments.typed:
             raise invalid(size_option, f"sets the size of a temporary cluster, but the one {cluster.location} is used")
     topology = Topology.of(await cluster.shard_map())
     for name, value in options.topology.arguments().items():
-        if was_passed(context, name) or value not in (None, topology.arguments()[name]):
+        if name in arguments.typed or value not in (None, topology.arguments()[name]):
             raise invalid(name, f"is a setting of a temporary cluster, but the one {cluster.location} is used")
     if topology != DEFAULT_TOPOLOGY:  # The command that repeats the run needs the zones too.
         node_zones = list(cluster.faults.zones().values())
         zones = (*node_zones, *sorted(topology.distant_zones - set(node_zones))) if all(node_zones) else ()
         options = msgspec.structs.replace(options, zones=zones, topology=topology)
-    is_requested = was_passed(context, "faults") or bool(options.file) or context.command.name == Kill.name
+    is_requested = "faults" in arguments.typed or bool(options.file) or arguments.name == Kill.name
     faults = _choose_faults(cluster, options.faults, are_defaults=not is_requested)
     options = with_timeline(options, cluster.nodes, cluster.faults.zones().values())
     await require_injectable(cluster, [Entry(fault) for fault in faults], options.timeline)
@@ -221,13 +204,12 @@ def _choose_faults(cluster: ClusterHandle, faults: tuple[str, ...], *, are_defau
     """
     from tenfold.chaos.nemesis.injectable import describe_left_out, find_obstacle
 
-    joint_faults = [fault for fault in faults if fault in (KillAll.name, PowerCut.name)]
-    if joint_faults and are_defaults:
-        note(f"only a temporary cluster gets {' and '.join(joint_faults)}")
-        faults = tuple(fault for fault in faults if fault not in joint_faults)
     if round_faults := [fault for fault in faults if fault_named(fault).rounds]:
-        name = round_faults[0]
-        raise invalid("faults", f"{name} needs a temporary cluster; omit --dir, and unset TENFOLD_ADDRESS")
+        faults = tuple(fault for fault in faults if fault not in round_faults)
+        if not are_defaults or not faults:
+            problem = f"{round_faults[0]} needs a temporary cluster; omit --dir, and unset TENFOLD_ADDRESS"
+            raise invalid("faults", problem)
+        note(f"only a temporary cluster gets {' and '.join(round_faults)}")
     if not are_defaults:
         return faults
     for line in describe_left_out(cluster, faults):

@@ -1,12 +1,9 @@
 """The options of `tenfold chaos run` that take several values, and the variants that those values stand for."""
 
-import copy
-import inspect
 import re
 from collections.abc import Mapping
-from typing import Annotated, Any, NamedTuple
+from typing import Any, NamedTuple
 
-from tenfold.client.cli.cluster.options import COMPARES_HELP
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.faults.durations import to_seconds
 from tenfold.cluster.limits import DEFAULT
@@ -25,16 +22,6 @@ class Choice(NamedTuple):
     value: int | str | None
     options: Mapping[str, Any]
     note: str = ""
-
-
-def accepting_several(parameter: inspect.Parameter) -> inspect.Parameter:
-    """Return a variable option as one that takes text, and any other parameter unchanged."""
-    if parameter.name not in VARIABLE_OPTIONS:
-        return parameter
-    option = copy.copy(parameter.annotation.__metadata__[0])  # the typer.Option in `Annotated`
-    option.help = f"{option.help} {COMPARES_HELP}"
-    option.metavar = option.metavar or "N"
-    return parameter.replace(annotation=Annotated[str | None, option])
 
 
 def split_variants(options: Mapping[str, Any]) -> tuple[str | None, list[Choice]]:

@@ -34,7 +34,6 @@ from tenfold.chaos.selftest.verdict import (
     combine_results,
     guarantees_of,
     unmet_requirements,
-    workload_names,
 )
 from tenfold.chaos.selftest.workloads.registry import load_spec
 
@@ -154,7 +153,7 @@ def _combine_groups(header: Header, path: Path, checks: dict[str, CheckResult]) 
     violations = [f"{line} (group {name})" for name, check in checks.items() for line in check.violations]
     undecided = [f"{line} (group {name})" for name, check in checks.items() for line in check.undecided]
     undecided += [f"the group {name} did not run" for name in header.options[GROUPS] if name not in checks]
-    undecided += unmet_requirements(guarantees, header.options.get("require", ()), workload_names(header))
+    undecided += unmet_requirements(guarantees, header.options.get("require", ()))
     result = msgspec.structs.replace(
         combine_results(results),
         verdict=verdict_for(violations, undecided),

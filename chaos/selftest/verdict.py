@@ -76,9 +76,9 @@ from tenfold.chaos.selftest.workloads.registry import (
 
 EXIT_CODES = {Verdict.OK: 0, Verdict.VIOLATION: 1, Verdict.UNKNOWN: 2}
 ALL_GUARANTEES = "all"
-"""In `--require`, the guarantees of the workloads, except those of fault transparency."""
+"""In `--require`, every guarantee of the workloads and of the cluster."""
 OF_CLUSTER = "cluster"
-"""In `--require`, the guarantees of the cluster, except `nodes-clean`."""
+"""In `--require`, the guarantees of the cluster, except `nodes-clean`, which a busy host leaves undecided."""
 
 _INTENDED_FAILURES = frozenset(
     {ABORTED_BY_CALLER, "LEFT", "TIMED_OUT", "LOCK_HELD", "DEADLOCK", "TRANSACTION_CONFLICT"}
@@ -161,9 +161,7 @@ def _check_whole_run(history: History, path: Path) -> CheckResult:
     timeline = find_timed_faults(history, entries)
     undecided += describe_ineffective(entries, timeline).values()
     undecided += unexplained_errors(history, _direct_requests(history.header))
-    undecided += unmet_requirements(
-        check.guarantees, history.header.options.get("require", ()), workload_names(history.header)
-    )
+    undecided += unmet_requirements(check.guarantees, history.header.options.get("require", ()))
     verdict = worst_verdict([check.result.verdict, verdict_for(violations, undecided)])
     return replace(
         check,
@@ -222,18 +220,15 @@ def requirable_names(workloads: Iterable[str]) -> list[str]:
     return [ALL_GUARANTEES, OF_CLUSTER, *transparent, *guarantees, *CLUSTER_GUARANTEES]
 
 
-def unmet_requirements(
-    rows: Iterable[Assessment], required: Collection[str], workloads: Iterable[str] = ()
-) -> list[str]:
+def unmet_requirements(rows: Iterable[Assessment], required: Collection[str]) -> list[str]:
     """Return a line for each guarantee that `--require` names, and that neither held nor was violated."""
     unproven = (GuaranteeResult.NOT_EXERCISED, GuaranteeResult.UNDECIDED)
-    guarantees = guarantees_of(workloads) | CLUSTER_GUARANTEES
-    only_by_name = {name for name, guarantee in guarantees.items() if not guarantee.is_in_all}
-    rows = (row for row in rows if row.name in required or row.name not in only_by_name)
+    if ALL_GUARANTEES not in required and NODES_CLEAN.name not in required:
+        rows = (row for row in rows if row.name != NODES_CLEAN.name)
     return [
         f"{row.name} is required, but was {row.result.replace('-', ' ')}: {row.evidence}"
         for row in rows
-        if row.result in unproven and (row.name in required or _group_of(row.name) in required)
+        if row.result in unproven and not {ALL_GUARANTEES, row.name, _group_of(row.name)}.isdisjoint(required)
     ]
 
 

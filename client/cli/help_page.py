@@ -29,15 +29,12 @@ class Row(NamedTuple):
     text: str
 
 
-def format_help_page(command: TyperCommand | TyperGroup, context: Any, default: Any = None) -> str:
-    """Return the help. `typer.echo` removes its bold type unless it prints to a terminal.
-
-    A group that has a `default` command lists that command's arguments and options in place of its own.
-    """
+def format_help_page(command: TyperCommand | TyperGroup, context: Any) -> str:
+    """Return the help. `typer.echo` removes its bold type unless it prints to a terminal."""
     width = max(WIDTH_MIN, min(shutil.get_terminal_size().columns, WIDTH_MAX))
     usage = " ".join(["Usage:", context.command_path, *command.collect_usage_pieces(context)])
     blocks = [*_paragraphs(usage, width), *_paragraphs(command.help or "", width)]
-    for heading, rows in _sections(command, context, (default or command).get_params(context)).items():
+    for heading, rows in _sections(command, context, command.get_params(context)).items():
         blocks.append("\n".join([typer.style(f"{heading}:", bold=True), *_format_rows(rows, width)]))
     return "\n\n".join([*blocks, *_paragraphs(command.epilog or "", width)])
 

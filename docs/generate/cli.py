@@ -9,6 +9,7 @@ from typer.main import get_command
 
 from docs.generate.markdown import code_list, paragraph, table
 from tenfold import compose
+from tenfold.chaos.run_command.presets import PRESETS
 from tenfold.client.cli.output import Exit
 from tenfold.client.cli.typer_classes import RootGroup
 from tenfold.cluster.service_names import all_spellings
@@ -85,6 +86,8 @@ def blocks() -> Iterator[str]:
     for path, command in list(tree.items())[1:]:
         yield f"{'##' if path.count(' ') == 1 else '###'} {path}"
         yield from map(paragraph, command.help.split("\n\n"))
+        if path == "tenfold chaos run":
+            yield table(("Preset", "Runs"), [(f"`{name}`", preset.summary) for name, preset in PRESETS.items()])
         if not hasattr(command, "commands"):
             group = path.rpartition(" ")[0]
             yield from _parameters(path, command, shared, _group_rows(tree[group], shared) if " " in group else [])

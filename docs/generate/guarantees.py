@@ -64,7 +64,7 @@ def blocks() -> Iterator[str]:
     yield "## The cluster"
     yield paragraph(
         """Every run checks these guarantees, whatever its workloads. `--require cluster` requires them, except
-        `nodes-clean`, which is required only by its own name."""
+        `nodes-clean`."""
     )
     yield _planted_table(CLUSTER_GUARANTEES)
     modules = load_modules("workload")

@@ -144,9 +144,3 @@ def test_durations_have_units():
     for text in ("", "s", "-1s", "2d", "1e3"):
         with pytest.raises(TenfoldError):
             parse_duration(text)
-
-
-def test_the_help_of_run_is_one_page_with_the_presets_and_the_options(capsys):
-    assert run_app(app, ["run", "--help"]) == 0
-    page = capsys.readouterr().out
-    assert [page.count(text) for text in ("Usage:", "Commands:", "Options:", "--workload NAMES", "--help")] == [1] * 5

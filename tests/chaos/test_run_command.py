@@ -96,21 +96,37 @@ def test_sequences_take_only_their_own_steps_out_of_the_rate(run, rate, each_per
 
 
 @pytest.mark.parametrize("line", ["", "lock", "--faults pause"])
-def test_verbose_selects_no_other_experiment(run, monkeypatch, line):
+@pytest.mark.parametrize(
+    ("option", "change"),
+    [
+        ("--verbose --json --out results --junit junit.xml", {}),
+        ("--seed 7", {"seed": 7}),
+        ("--nodes 4 --fail-fast", {"nodes": 4, "fails_fast": True}),
+        ("--duration 5s --require all", {"duration_s": 5, "require": ("all",)}),
+    ],
+)
+def test_an_option_selects_no_other_experiment(run, monkeypatch, line, option, change):
     monkeypatch.setattr(experiment, "draw_seed", lambda: 1)
     run(line)
     plain = run.options
-    run(f"--verbose {line}")
-    assert run.options == plain and run.options is not plain
+    run(f"{option} {line}")
+    assert run.options == msgspec.structs.replace(plain, **change) and run.options is not plain
 
 
-@pytest.mark.parametrize("line", ["", "lock", "--faults pause"])
-def test_fail_fast_selects_no_other_experiment(run, monkeypatch, line):
-    monkeypatch.setattr(experiment, "draw_seed", lambda: 1)
+@pytest.mark.parametrize(
+    ("name", "faults"), [("queue", "kill"), ("blobs", "kill"), ("lock", "kill,pause,partition,clock")]
+)
+def test_the_name_of_a_workload_means_that_workload(run, name, faults):
+    run(f"{name} --seed 1")
+    named = run.options
+    run(f"--workload {name} --seed 1")
+    assert run.options == named and (named.workloads, ",".join(named.faults)) == ((name.removesuffix("s"),), faults)
+
+
+@pytest.mark.parametrize(("line", "rounds"), [("zone", 1), ("zone --duration 5m", 0), ("core --duration 5m", 1)])
+def test_a_duration_replaces_the_rounds_of_a_preset_that_has_none(run, line, rounds):
     run(line)
-    plain = run.options
-    run(f"--fail-fast {line}")
-    assert run.options == msgspec.structs.replace(plain, fails_fast=True)
+    assert run.options.rounds == rounds
 
 
 @pytest.mark.parametrize(
@@ -118,7 +134,7 @@ def test_fail_fast_selects_no_other_experiment(run, monkeypatch, line):
     [
         ("--quick", 6, ("kill",), 10),
         ("--seed 1 --json --quick --fail-fast", 6, ("kill",), 10),
-        ("--quick --faults pause --duration 20s", 6, ("pause",), 20),
+        ("--quick services --faults pause --duration 20s", 6, ("pause",), 20),
         ("--quick core", 2, ("kill", "pause", "partition", "power"), 10),
         ("--quick kv", 1, ("kill",), 10),
         ("--quick --workload=kv,queue", 2, ("kill",), 10),
@@ -147,24 +163,14 @@ def test_rounds_need_a_fault_that_runs_in_rounds(run, capsys):
     assert "--rounds" not in repeat_command(make_header(1, {"faults": ["kill"], "rounds": 1}, {}))
 
 
-@pytest.mark.parametrize(
-    ("line", "omitted"),
-    [("--seed 1", "lock, queue, stream, blob, cache"), ("--workload kv,lock,queue,cache", "stream, blob"), ("", None)],
-)
-def test_the_first_line_of_any_names_the_services_that_it_leaves_out(run, capsys, line, omitted):
+@pytest.mark.parametrize(("line", "is_noted"), [("--faults pause", True), ("--seed 1", False), ("kv", False)])
+def test_a_run_that_names_only_faults_says_that_it_checks_only_keys(run, capsys, line, is_noted):
     run(line)
-    first_line = capsys.readouterr().err.splitlines()[0]
-    assert first_line.startswith(f"this run leaves out {omitted};") if omitted else "leaves out" not in first_line
+    assert ("only the workload kv" in capsys.readouterr().err) == is_noted
 
 
-@pytest.mark.parametrize("line", ["", "lock", "--faults pause", "--quick"])
-@pytest.mark.parametrize("option", ["--junit ci/junit.xml", "--junit=ci/junit.xml"])
-def test_junit_selects_no_other_experiment_and_a_crash_leaves_an_error_in_it(run, monkeypatch, tmp_path, line, option):
-    monkeypatch.setattr(experiment, "draw_seed", lambda: 1)
-    run(line)
-    plain = run.options
-    assert run(f"{option} {line}") == 4
-    assert run.options == plain and run.options is not plain
+def test_a_crash_leaves_an_error_in_the_junit_file(run, tmp_path):
+    assert run("--junit ci/junit.xml") == 4
     assert 'errors="1"' in (tmp_path / "ci/junit.xml").read_text()
 
 

@@ -91,7 +91,7 @@ def test_rolling_restarts_fail_no_operation(tmp_path):
 @pytest.mark.extended
 def test_sqs_messages_survive_kills_and_partitions(tmp_path):
     faults = "--faults", "kill,partition", "--duration", "8s"
-    result, history = run_experiment(tmp_path / "run", "queue", "--nodes", 3, "--shards", 4, *faults, "--seed", 6)
+    result, history = run_experiment(tmp_path / "run", "sqs", "--nodes", 3, "--shards", 4, *faults, "--seed", 6)
     assert result["messages"] > 100 and result["faults"] >= 2 and result["acknowledged_lost"] == 0
     lanes = {operation.key for operation in history.operations}
     assert {lane.endswith(".fifo") for lane in lanes} == {True, False}
@@ -113,7 +113,7 @@ def test_kinesis_records_survive_kills_and_partitions(tmp_path):
 def test_s3_objects_survive_full_disks_and_damaged_files(tmp_path):
     """The objects of this seed are small."""
     faults = "--faults", "disk-full,damage", "--duration", "4s"
-    result, history = run_experiment(tmp_path / "run", "blob", "--nodes", 3, "--shards", 3, *faults, "--seed", 1364)
+    result, history = run_experiment(tmp_path / "run", "s3", "--nodes", 3, "--shards", 3, *faults, "--seed", 1364)
     assert (result["linearizable"], result["acknowledged_lost"]) == (True, 0)
     injected = {event.f for event in history.faults if event.type == "ok"}
     assert injected >= {"disk-full", "blob-file-deletion", "blob-file-corruption", "blob-file-repair"}
@@ -123,7 +123,13 @@ def test_s3_objects_survive_full_disks_and_damaged_files(tmp_path):
 @pytest.mark.extended
 def test_kafka_records_survive_faults_of_nodes_and_clients(tmp_path):
     result, history = run_experiment(
-        tmp_path / "run", "stream", "--nodes", 3, "--shards", 4, "--duration", "12s", "--seed", 2
+        tmp_path / "run",
+        "kafka",
+        "--faults=kill,pause,partition",
+        "--nodes=3",
+        "--shards=4",
+        "--duration=12s",
+        "--seed=2",
     )
     assert result["messages"] > 1000 and result["faults"] >= 2 and result["acknowledged_lost"] == 0
     assert {event.f for event in history.faults} & {

@@ -28,7 +28,7 @@ def run_chaos(out, *options):
 
 @pytest.mark.extended
 def test_the_default_run_exercises_every_guarantee_and_reaches_recovery(tmp_path):
-    code, _, situations = run_chaos(tmp_path, "core", "--require", "all,cluster")
+    code, _, situations = run_chaos(tmp_path, "core", "--require", "all")
     assert code == 0
     assert all(situations[name] for name in ("snapshots_installed", "restarts_from_state", "watchers_behind_feed"))
 

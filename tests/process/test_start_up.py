@@ -101,7 +101,7 @@ def test_an_experiment_imports_only_its_own_workloads(tmp_path, line, workloads)
         for module in modules
         if module.startswith("tenfold.chaos.selftest.services.") and (REPOSITORY / module.replace(".", "/")).is_dir()
     }
-    assert folders & {*workloads_with("workload"), *workloads_with("experiment")} == set(workloads.split(","))
+    assert folders & set(workloads_with("workload")) == set(workloads.split(","))
 
 
 async def test_a_node_imports_no_protocol_or_slow_library_before_it_is_used(tmp_path, monkeypatch):

@@ -74,8 +74,6 @@ class Guarantee(NamedTuple):
     """A value of `--faults` with which a run of 15 s has the occasion, and catches that bug."""
     service: str = ""
     """Replaces the workload in the full name, if the guarantee is the same for all workloads of a service."""
-    is_in_all: bool = True
-    """False if `--require all` leaves it out, so that it is required only by its name or its group."""
     needs_processes: str = ""
     """Why only real processes can check it, as a sentence for the reference. It is empty if the simulator can."""
 

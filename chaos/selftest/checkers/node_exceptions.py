@@ -51,7 +51,6 @@ NODES_CLEAN = Guarantee(
     "The log of a node is read from the start of the run to its end.",
     advice="use a cluster on this host, whose logs can be read",
     bug="background-work-raises",
-    is_in_all=False,
 )
 
 INJECTED_TYPES = re.compile(r"(.*\.)?(DiskFull|Dropped|KeyboardInterrupt)")

@@ -103,7 +103,6 @@ def long_calls(service: str, promise: str, *, bug: str) -> Guarantee:
         advice="use --faults kill on a temporary cluster with at least three replicas, without --no-sync",
         bug=bug,
         service=service,
-        is_in_all=False,
     )
 
 

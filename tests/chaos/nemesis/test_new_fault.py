@@ -32,7 +32,7 @@ def tenfold(tmp_path):
 
 @pytest.mark.long
 def test_it_is_in_the_help_and_runs_in_the_simulator(tenfold):
-    for command in ("chaos run any", "chaos test", "sim run"):
+    for command in ("chaos test", "sim run"):
         assert "brownout" in tenfold(f"{command} --help")
     result = json.loads(tenfold("sim run --seed 1 --minutes 0.06 --clients 2 --faults brownout --json"))
     assert result["seeds"][0]["faults"] > 0

@@ -1,6 +1,6 @@
 """`chaos run all` runs every workload once, and combines its groups into one verdict."""
 
-from tenfold.chaos.run_command.presets import ALL_INFRASTRUCTURE_FAULTS, ALL_SERVICES
+from tenfold.chaos.run_command.presets import PRESETS
 from tenfold.chaos.selftest.experiment import Options
 from tenfold.chaos.selftest.groups import (
     GROUP_SIZE_MAX,
@@ -11,7 +11,8 @@ from tenfold.chaos.selftest.workloads.registry import load_spec, workloads_with
 
 
 def test_every_workload_is_in_one_small_group_whose_faults_suit_its_guarantees():
-    options = Options(workloads=tuple(ALL_SERVICES.split(",")), faults=tuple(ALL_INFRASTRUCTURE_FAULTS.split(",")))
+    defaults = PRESETS["all"].defaults
+    options = Options(workloads=tuple(defaults["workload"].split(",")), faults=tuple(defaults["faults"].split(",")))
     groups = plan_groups(options).values()
     assert sorted(name for group in groups for name in group.workloads) == sorted(
         {*workloads_with("workload")} - {"connected"}

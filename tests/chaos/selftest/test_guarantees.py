@@ -2,7 +2,6 @@
 
 import itertools
 import json
-from pathlib import Path
 
 import pytest
 
@@ -118,14 +117,7 @@ def test_only_an_outage_excuses_the_error_of_a_probe(code, message, is_excused):
     assert is_outage(TenfoldError(code, message)) == is_excused
 
 
-def test_background_work_is_required_only_by_its_name(check):
+def test_require_all_leaves_out_no_guarantee(check):
     staged = [("ok", probe.name, {}) for probe in scenarios_of(["kv"]) if isinstance(probe.trigger, OnFailover)]
-    assert [check("--require", name, probes=staged)[0] for name in ("all", "kv-swept")] == [0, 2]
-
-
-def test_the_manual_lists_each_guarantee_that_require_all_leaves_out():
-    page = (Path(__file__).parents[3] / "docs/reference/chaos-run.md").read_text(encoding="utf-8")
-    table = page.partition("| not included in `all`")[2].partition("\n\n")[0]
-    left_out = [name for name, guarantee in guarantees_of(HEADINGS_BY_WORKLOAD).items() if not guarantee.is_in_all]
-    for name in left_out:
-        assert f"`{name}`" in table or f"`SERVICE-{name.partition('-')[2]}`" in table, name
+    code, output = check("--require", "all", probes=staged)
+    assert code == 2 and "kv-swept is required" in output

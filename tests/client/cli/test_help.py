@@ -36,9 +36,16 @@ def test_every_help_page_fits_80_columns_and_shows_each_option_whole(capsys, mon
         assert "<list[" not in page, path
 
 
-def test_chaos_run_shows_its_presets_and_options(capsys):
+def test_the_help_of_chaos_run_is_short_and_begins_with_the_common_options(capsys, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "100")
     help_text = get_help("tenfold chaos run", capsys)
-    assert "rolling" in help_text and "--workload" in help_text
+    assert len(help_text.splitlines()) <= 70 and "rolling" in help_text, help_text
+    assert re.findall(r"^  (--[\w-]+)", help_text, re.MULTILINE)[:4] == [
+        "--workload",
+        "--faults",
+        "--duration",
+        "--quick",
+    ]
 
 
 def test_the_help_names_the_core_workloads_of_the_simulator():

@@ -1,12 +1,12 @@
 """Every command that takes the name of a service takes each of its spellings."""
 
 import pytest
-from typer.main import get_command
 
 from tenfold import compose
 from tenfold.bench.harness.options import parse_names
 from tenfold.bench.studies.load.options import WorkloadOptions, parse_load
 from tenfold.bench.studies.replication.cases import WRITES_BY_SERVICE
+from tenfold.chaos.run_command.arguments import resolve
 from tenfold.chaos.run_command.options import parse_workloads
 from tenfold.chaos.selftest.sim.commands.settings import Settings
 from tenfold.client.cli.output import run_app
@@ -37,12 +37,7 @@ def test_both_spellings_select_the_same(one, other, capsys):
 
 @pytest.mark.parametrize(("one", "other"), CORE)
 def test_presets_benchmarks_and_the_manual_take_both(one, other):
-    def preset_of(name):
-        group = get_command(compose(["chaos"])).commands["chaos"].commands["run"]
-        with group.make_context("run", [name]) as context:
-            return group.resolve_command(context, group._with_preset(context, [name], is_quick=False))[0]
-
-    assert preset_of(one) == preset_of(other)
+    assert parse_workloads(resolve({"experiment": other}).workload) == (one,)
     assert parse_names("--service", one, WRITES_BY_SERVICE) == [other]
     assert describe_schema(one) == describe_schema(other)
     assert manual.find_page(other).name == other

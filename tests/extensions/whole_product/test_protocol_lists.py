@@ -5,7 +5,7 @@ import tomllib
 
 import yaml
 
-from tenfold.chaos.run_command.presets import ALL_SERVICES
+from tenfold.chaos.run_command.presets import PRESETS
 from tenfold.cluster.protocols import CATALOGUES, PROTOCOLS
 from tests.process.command import REPOSITORY
 
@@ -31,5 +31,6 @@ def test_the_kubernetes_service_has_every_port():
 
 def test_chaos_run_all_loads_every_protocol_but_dynamodb_and_gcs():
     workloads = {"native": "kv", "elasticsearch": "elastic"}
-    omitted = {name for name in CATALOGUES if workloads.get(name, name) not in ALL_SERVICES.split(",")}
+    in_all = PRESETS["all"].defaults["workload"].split(",")
+    omitted = {name for name in CATALOGUES if workloads.get(name, name) not in in_all}
     assert omitted == {"dynamodb", "gcs", "aws-fallback"}

@@ -34,7 +34,6 @@ COLLECTED = Guarantee(
     ADD_SMALL_LIMITS,
     bug="copies-need-nothing",
     needs_processes=WATCHES_FILES,
-    is_in_all=False,
     service="blob",
 )
 REDUNDANT = Guarantee(
@@ -45,7 +44,6 @@ REDUNDANT = Guarantee(
     bug="moves-do-not-wait",
     faults="members",
     needs_processes=WATCHES_FILES,
-    is_in_all=False,
     service="blob",
 )
 HOUSEKEEPING = (REPAIRED, COLLECTED, REDUNDANT)

@@ -24,14 +24,12 @@ RETRY_SAFE = cache_guarantee(
     "A write that `client.cache` repeats at a durable database's new leader does not undo another client's write.",
     "The reply to a native write is lost, and a Redis client overwrites the key before the leader fails.",
     bug="cache-forgets-receipts",
-    is_in_all=False,
 )
 LOAD_CURRENT = cache_guarantee(
     "load-current",
     "`load` does not store its value if the key was deleted while the loader ran.",
     "A Redis client deletes the key during a load, in three kinds of database, with and without a failover.",
     bug="cache-keeps-load-leases",
-    is_in_all=False,
 )
 
 

@@ -24,7 +24,6 @@ SWEPT = Guarantee(
     USE_SMALL_LIMITS,
     bug="sweeps-stop-after-one-entry",
     service="kv",
-    is_in_all=False,
 )
 KEYS = 40
 """More than the small limits let one log entry expire."""

@@ -3,7 +3,7 @@
 Clients contend for locks while faults are injected, and record what they see in a history. The checker reconstructs
 from that history who held each lock and when, and looks for contradictions.
 
-workload.py, experiment.py  the entry points for the simulator and for `chaos run`
+workload.py  the entry point for the simulator and for `chaos run`
 service.py, journeys.py     the service and its scenarios
 operations.py, bugs.py      the operations of generated sequences, and the planted bugs
 holds.py                    the terms that clients and checks share: holds, observations and invariants

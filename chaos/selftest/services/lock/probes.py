@@ -13,7 +13,6 @@ DURABLE = Guarantee(
     bug="log-acknowledged-before-sync",
     faults="slow-disk",
     service="lock",
-    is_in_all=False,
 )
 
 

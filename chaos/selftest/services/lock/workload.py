@@ -78,5 +78,6 @@ WORKLOAD = WorkloadSpec(
     is_direct=lambda operation: True,
     oracle="laws of locks",
     is_heavy=True,
+    default_faults="kill,pause,partition,clock",
     has_timing_checks=True,
 )

@@ -20,7 +20,6 @@ RETENTION = Guarantee(
     USE_SMALL_LIMITS,
     bug="queues-expire-early",
     service="queue",
-    is_in_all=False,
 )
 
 

@@ -16,7 +16,7 @@ from tenfold.chaos.selftest.scenarios.steps import (
 )
 from tenfold.chaos.selftest.scenarios.trial import Trial
 
-stream_guarantee = partial(Guarantee, service="stream", advice=USE_SMALL_LIMITS, is_in_all=False)
+stream_guarantee = partial(Guarantee, service="stream", advice=USE_SMALL_LIMITS)
 
 RETENTION = stream_guarantee(
     "retention",

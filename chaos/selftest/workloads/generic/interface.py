@@ -126,6 +126,8 @@ class WorkloadSpec(NamedTuple):
     """Raises LookupError, which says what to install, if the nodes of a new cluster would lack a program."""
     is_heavy: bool = False
     """Whether it starts processes of its own or keeps a core busy. No two of those share a group of `chaos run all`."""
+    default_faults: str = "kill"
+    """The default of `chaos run --faults` if no other workload runs."""
     has_timing_checks: bool = False
     """Whether `--strict-timing` makes its checker stricter."""
     not_checked: Sequence[str] = ()

@@ -7,4 +7,6 @@ from tenfold.chaos.selftest.workloads.generic.interface import WorkloadSpec
 from tenfold.extensions.edge.checks.edge.checker import GUARANTEES, check_history
 from tenfold.extensions.edge.checks.edge.clients import EdgeClients
 
-WORKLOAD = WorkloadSpec(EdgeClients, check_history, simulated=False, guarantees=GUARANTEES, is_heavy=True)
+WORKLOAD = WorkloadSpec(
+    EdgeClients, check_history, simulated=False, guarantees=GUARANTEES, is_heavy=True, default_faults="rolling"
+)

@@ -59,7 +59,6 @@ NOT_REPEATED = Guarantee(
     "A consumer group never delivers a job's entry again after a worker has acknowledged it.",
     "An entry is acknowledged before a fault, and all pending entries are claimed after healing.",
     ADD_KILLS,
-    is_in_all=False,
 )
 GUARANTEES = (DURABLE, EXCLUSIVE, NOT_REPEATED)
 

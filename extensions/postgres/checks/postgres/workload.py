@@ -191,5 +191,6 @@ WORKLOAD = WorkloadSpec(
     simulated=False,
     find_programs=programs.find,
     guarantees=BANK_GUARANTEES,
+    default_faults="kill,pause,rolling,standby,wipe",
     is_heavy=True,
 )

@@ -113,11 +113,11 @@ def test_only_an_unhealed_cluster_without_another_violation_has_its_own_exit_cod
     assert not has_only_failed_to_recover(check(HEALED, ["info quarantined", *HEALTHY]))
 
 
-def test_all_and_cluster_require_different_guarantees():
+def test_all_includes_the_guarantees_of_the_cluster():
     def unmet(name):
         return {line.partition("-")[0] for line in check(HEALED, [], require=[name]).undecided}
 
-    assert (unmet("all"), unmet("cluster")) == ({"kv"}, {"cluster", "replicas"})
+    assert unmet("cluster") == {"cluster", "replicas"} and unmet("all") >= {"kv", "cluster", "replicas"}
 
 
 def test_the_headline_does_not_claim_a_guarantee_without_an_occasion():

@@ -246,5 +246,5 @@ def test_an_earlier_history_is_not_judged_and_only_the_name_requires_the_guarant
         return [row for row in check_history(history, Path()).guarantees if row.name == "nodes-clean"]
 
     assert not rows("all", "cluster")
-    assert not unmet_requirements(rows("nodes-clean"), ["all", "cluster"])
-    assert unmet_requirements(rows("nodes-clean"), ["nodes-clean"])
+    assert not unmet_requirements(rows("nodes-clean"), ["cluster"])
+    assert unmet_requirements(rows("nodes-clean"), ["nodes-clean"]) and unmet_requirements(rows("nodes-clean"), ["all"])

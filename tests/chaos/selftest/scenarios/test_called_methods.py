@@ -11,7 +11,7 @@ from functools import wraps
 
 import pytest
 
-from tenfold.chaos.run_command.presets import CLUSTER_PRESETS
+from tenfold.chaos.run_command.presets import PRESETS
 from tenfold.chaos.selftest.experiment.options import Options
 from tenfold.chaos.selftest.sequences import dice
 from tenfold.chaos.selftest.sequences.table import Side
@@ -23,7 +23,7 @@ from tests.client.contract.table import RETURNED, SERVICES
 
 pytestmark = pytest.mark.long
 
-BARE_RUN = dict(next(preset for preset in CLUSTER_PRESETS if preset.name == "services").defaults)
+BARE_RUN = PRESETS["services"].defaults
 OWNERS = {name: classes[0] for name, classes in (CLASSES | RETURNED).items()} | {
     "blob.Reader": Reader,
     "blob.Writer": Writer,

@@ -102,7 +102,7 @@ def test_a_story_leaves_out_the_writes_of_other_objects():
 
 def test_require_all_leaves_transparency_out():
     rows = check_sequences(history_of(step("put", 0)), transparency_of(["kv"])).rows
-    assert not unmet_requirements(rows, ["all", "cluster"]) and unmet_requirements(rows, ["transparent"])
+    assert [bool(unmet_requirements(rows, [group])) for group in ("cluster", "transparent", "all")] == [0, 1, 1]
     assert "transparent" in requirable_names(["kv"]) and "transparent" not in requirable_names(["bank"])
 
 

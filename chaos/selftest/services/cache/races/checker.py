@@ -49,7 +49,6 @@ CURRENT = Guarantee(
     advice="use --faults kill, on a temporary cluster with small limits",
     bug="cache-ignores-overwrites",
     service="cache",
-    is_in_all=False,
 )
 COHERENT = Guarantee(
     "coherent",
@@ -57,7 +56,6 @@ COHERENT = Guarantee(
     "A key is written through the cache and in the store at once. It is read meanwhile, and then from both.",
     bug="cache-keeps-stale-copies",
     service="cache",
-    is_in_all=False,
 )
 WRITES_BACK = Guarantee(
     "writes-back",
@@ -66,7 +64,6 @@ WRITES_BACK = Guarantee(
     advice="raise --duration, on a temporary cluster with small limits",
     bug="cache-never-writes-back",
     service="cache",
-    is_in_all=False,
 )
 GUARANTEES = (CURRENT, COHERENT, WRITES_BACK)
 GUARANTEE_BY_MODE = {"none": CURRENT, "durable": CURRENT, "through": COHERENT, "around": COHERENT, "back": WRITES_BACK}
