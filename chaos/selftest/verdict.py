@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from tenfold.chaos.base.outage import Outage, headline_outages
 from tenfold.chaos.base.report.clock import counting_from
 from tenfold.chaos.base.report.markup import format_duration
 from tenfold.chaos.base.statistics import percentile
@@ -33,7 +34,7 @@ from tenfold.chaos.selftest.checkers.losses import explain_loss
 from tenfold.chaos.selftest.checkers.node_exceptions import NODES_CLEAN
 from tenfold.chaos.selftest.checkers.occasions import with_advice_on_timeline, with_advice_on_victims
 from tenfold.chaos.selftest.checkers.outage_causes import explain_outages
-from tenfold.chaos.selftest.checkers.outages import find_outages, find_stalls_without_fault
+from tenfold.chaos.selftest.checkers.outages import LONG_OUTAGE_MS, find_outages
 from tenfold.chaos.selftest.checkers.result import (
     CheckResult,
     Progress,
@@ -114,7 +115,7 @@ def check_history(history: History, path: Path) -> CheckResult:
     """
     zero_s = timeline_start_ns(history) / 1e9
     with counting_from(zero_s):
-        check = _with_causes(_blame_workloads(_check_whole_run(history, path)), history)
+        check = _with_outages(_blame_workloads(_check_whole_run(history, path)), history)
     return replace(
         check,
         zero_s=zero_s,
@@ -315,23 +316,32 @@ def check_workload(name: str, spec: WorkloadSpec, history: History, path: Path) 
         for witness in check.witnesses():
             yield witness._replace(guarantee=full_names.get(witness.guarantee, witness.guarantee))
 
-    return replace(check, result=_with_outages(check.result, history), guarantees=assessments, witnesses=witnesses)
+    return replace(check, guarantees=assessments, witnesses=witnesses)
 
 
-def _with_outages(result: Result, history: History) -> Result:
-    outages_ms = [1000 * seconds for outage in find_outages(history) for seconds in outage.seconds_by_part.values()]
-    outages_ms += [stall.length_ns / 1e6 for stall in find_stalls_without_fault(history)]
-    longest_ms = round(max(outages_ms, default=0.0), 1)
-    p99_ms = round(percentile(outages_ms, 0.99), 1)
-    return msgspec.structs.replace(result, max_unavailable_ms=longest_ms, unavailable_p99_ms=p99_ms)
+def _with_outages(check: CheckResult, history: History) -> CheckResult:
+    """Add the outages. The result of each workload counts those of the shards that it used.
 
-
-def _with_causes(check: CheckResult, history: History) -> CheckResult:
-    """Add the outages. The longest may be one that only the canary has met."""
+    A run without an outage has the longest silence around a fault as its figure, so that two runs can be compared.
+    """
     outages = explain_outages(history, shown_workload_name)
-    longest_ms = max([check.result.max_unavailable_ms, *(round(1000 * outage.duration_s, 1) for outage in outages)])
-    figures = [("longest outage", format_duration(longest_ms / 1000))] if longest_ms else []
-    result = msgspec.structs.replace(check.result, max_unavailable_ms=longest_ms)
+    counted = headline_outages(outages)
+    silences_s = (one for fault in ([] if counted else find_outages(history)) for one in fault.seconds_by_part.values())
+    short_s = [seconds for seconds in silences_s if seconds * 1000 < LONG_OUTAGE_MS]
+
+    def with_figures(result: Result, outages: Iterable[Outage]) -> Result:
+        lengths_ms = [round(1000 * seconds, 1) for seconds in [outage.duration_s for outage in outages] or short_s]
+        longest_ms, p99_ms = max(lengths_ms, default=0.0), percentile(lengths_ms, 0.99)
+        return msgspec.structs.replace(result, max_unavailable_ms=longest_ms, unavailable_p99_ms=p99_ms)
+
+    result = with_figures(check.result, counted)
+    if isinstance(result, CombinedResult):
+        workloads = {}
+        for name, own in result.loads.items():
+            shards = {operation.shard for operation in history.operations if operation.workload == name}
+            workloads[name] = with_figures(own, (one for one in counted if next(iter(one.shards), None) in shards))
+        result = msgspec.structs.replace(result, loads=workloads)
+    figures = [("longest outage", format_duration(result.max_unavailable_ms / 1000))] * bool(result.max_unavailable_ms)
     return replace(check, result=result, outages=outages, figures=[*check.figures, *figures])
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import msgspec
 
-from tenfold.chaos.base.outage import Outage
+from tenfold.chaos.base.outage import Outage, headline_outages
 from tenfold.chaos.base.report.page import Series, Span
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.nemesis.entry import Entry
@@ -77,7 +77,7 @@ def summarize_run(directory: Path, history: History, check: CheckResult) -> Run:
         settings=describe_settings(msgspec.convert(history.header.options, Options)),
         figures=measure(history, check),
         faults=describe_faults(of_nodes(main_faults(history, check))),
-        longest_outage=max(check.outages, key=attrgetter("duration_s"), default=None),
+        longest_outage=max(headline_outages(check.outages), key=attrgetter("duration_s"), default=None),
         zones=check.zones,
         charts=_draw(history, check),
         command=repeat_command(history.header),

@@ -100,8 +100,6 @@ class Holders:
         finally:
             await cancel_and_wait(workers)
             self._judge_handovers(self._journal.now_ns())
-            if LOCK in self._refusals:
-                self._journal.meter.give_up(LOCK, self._shard)
 
     # -- the workers ---------------------------------------------------------------------------------------------------
 
@@ -208,7 +206,7 @@ class Holders:
 
     def figures(self) -> LockFigures:
         is_refused = LOCK in self._refusals
-        is_readable = self._polled_ns and not is_refused and not self._journal.meter.is_stalled(LOCK, self._shard)
+        is_readable = self._polled_ns and not is_refused and self._shard not in self._journal.meter.stalled()
         holder = self._holder if is_readable else None
         if holder is None:
             state = "left out" if is_refused else "free" if is_readable else f"waiting for shard {self._shard}"

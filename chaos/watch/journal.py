@@ -15,6 +15,7 @@ from typing import NamedTuple
 import msgspec
 
 from tenfold.chaos.selftest.checkers.disturbances import ELECTED
+from tenfold.chaos.selftest.checkers.node_health import STARVED
 from tenfold.chaos.selftest.checkers.outage_evidence import BROKEN_LINKS
 from tenfold.chaos.selftest.history import (
     CLUSTER,
@@ -54,6 +55,8 @@ class Summary(msgspec.Struct, frozen=True):
     longest_outage_ms: float = 0.0
     unchecked: list[str] = []
     """Why the run cannot be `ok`, if its history does not show that."""
+    warm_since_ns: int = 0
+    """Until then, the nodes were loading their services."""
 
 
 @dataclass(slots=True)
@@ -68,6 +71,7 @@ class ObservedFault:
     noticed_ns: int
     end_ns: int | None = None
     links: list[tuple[str, str]] | None = None
+    delay_ms: float | None = None
 
 
 class _Filed(NamedTuple):
@@ -93,6 +97,7 @@ class Journal:
         self._moves = deque[Event]()
         self._leaders: defaultdict[int, deque[Event]] = defaultdict(deque)
         self._broken_links = deque[Event]()
+        self._own_stalls = deque[Event]()
         self._dropped = defaultdict[str, Totals](Totals)
         self._dropped_faults = 0
         self._complete_since_ns = 0
@@ -123,9 +128,8 @@ class Journal:
         except TenfoldError as error:
             operation.error = error.code.name
             self.end(operation, "fail" if error.definite else "info")
-            if isinstance(error, REFUSED) and operation.shard is not None:  # It says nothing about the shard.
-                self.meter.give_up(operation.workload, operation.shard)
-                operation.shard = None
+            if isinstance(error, REFUSED):
+                self.meter.withdraw(operation)
             return error
         else:
             self.end(operation, "ok")
@@ -167,6 +171,10 @@ class Journal:
         if links != (self._broken_links[-1].links if self._broken_links else []):
             self._broken_links.append(Event(0, self.now_ns(), CLUSTER, "info", BROKEN_LINKS, links=links))
 
+    def note_own_stall(self, since_ns: int) -> None:
+        """Record that this process should have run at `since_ns`, and does so only now."""
+        self._own_stalls.append(Event(0, self.now_ns(), CLUSTER, "info", STARVED, occurred_ns=since_ns))
+
     # -- dropping ------------------------------------------------------------------------------------------------------
 
     def drop_old(self) -> None:
@@ -197,7 +205,7 @@ class Journal:
         while len(self.faults) > FAULTS_MAX:  # Beside a violation they stay for longer, because they may explain it.
             self.faults.popleft()
             self._dropped_faults += 1
-        for events in (*self._leaders.values(), self._broken_links):
+        for events in (*self._leaders.values(), self._broken_links, self._own_stalls):
             while len(events) > 1 and events[1].time < cutoff_ns:
                 events.popleft()
         while self._moves and self._moves[0].time < cutoff_ns:
@@ -211,7 +219,10 @@ class Journal:
         """Return these operations with the faults so far."""
         header = make_header(0, {}, {"replicas": self._replicas_for_header()})
         faults = sorted(self._fault_events(), key=lambda event: event.time)
-        return History(header, list(operations), faults, self.now_ns(), cluster_events=list(self._moves))
+        return History(header, list(operations), faults, self.now_ns(), cluster_events=list(self._observations()))
+
+    def _observations(self) -> Iterator[Event]:
+        return itertools.chain(self._moves, *self._leaders.values(), self._broken_links, self._own_stalls)
 
     def _replicas_for_header(self) -> dict[str, list[str]]:
         return {str(shard): nodes for shard, nodes in self._first_replicas.items()}
@@ -224,12 +235,12 @@ class Journal:
             self._dropped_faults,
             round(1000 * self.meter.longest_outage_s, 1),
             list(unchecked),
+            self.meter.warm_since_ns or 0,
         )
         options = {"loads": list(self.meter.services), WATCHER_OPTION: msgspec.to_builtins(summary)}
         header = make_header(seed, options, {**cluster, "replicas": self._replicas_for_header()})
         operations = self._pinned | {op.invoked: op for filed in self._filed for op in filed.operations}
-        events = [*_operation_events(operations.values()), *self._fault_events(), *self._moves]
-        events += itertools.chain(*self._leaders.values(), self._broken_links)
+        events = [*_operation_events(operations.values()), *self._fault_events(), *self._observations()]
         events.sort(key=lambda event: event.time)  # It is stable, so events of the same instant keep their order.
         encoder = msgspec.json.Encoder()
         with path.open("wb") as file:
@@ -253,6 +264,7 @@ class Journal:
                     if step == fault.step:
                         event.note = fault.note or None
                         event.links = fault.links
+                        event.delay_ms = fault.delay_ms
                     yield event
 
 

@@ -28,6 +28,7 @@ READ_BACK_S = 4.0
 """At the end, a lane gives up once no read has succeeded for this long."""
 RETRY_S = 0.1
 FIRST_PAUSE_S_MAX = 0.5
+STALLED_PAUSE_S_MAX = 0.5
 OPEN = "open"
 REMOVE = "remove"
 REMEMBER = "remember"
@@ -79,7 +80,7 @@ class Lane:
     @property
     def unreadable(self) -> int:
         """The acknowledged writes that cannot be read back at present."""
-        if self._may_forget or not (self._is_unreadable or self._journal.meter.is_stalled(self.service, self._shard)):
+        if self._may_forget or not (self._is_unreadable or self._shard in self._journal.meter.stalled()):
             return 0
         return sum(written.write.type == "ok" for written in self._kept)
 
@@ -88,21 +89,20 @@ class Lane:
         try:
             pause_s = self._rng.uniform(0, min(self._pause_s, FIRST_PAUSE_S_MAX))
             while not await wait_for(self._context.stopping, pause_s):
-                if self.service in self._context.refusals:
-                    self._journal.meter.give_up(self.service, self._shard)
-                else:
+                if self.service not in self._context.refusals:
                     await self._step()
                 self.has_warmed_up.set()
                 pause_s = self._pause_s * self._rng.uniform(*PAUSE_JITTER_RANGE)
+                if self._shard in self._journal.meter.stalled():  # A longer pause would seem to end the outage.
+                    pause_s = min(pause_s, STALLED_PAUSE_S_MAX)
             if not self._may_forget:
                 await self._read_all_back()
         except Unsuitable as reason:
             self._context.announce(str(reason))
-            self._journal.meter.give_up(self.service, self._shard)
         finally:
             self.has_warmed_up.set()
             for written in self._kept:
-                self._file(written.write)
+                self._journal.file(written.write)
 
     async def _step(self) -> None:
         if not self._is_open:
@@ -131,7 +131,7 @@ class Lane:
         elif isinstance(error, NotFound):
             self._is_open = False
         if write.type == "fail":
-            self._file(write)
+            self._journal.file(write)
         else:
             self.has_written = True
             self._kept.append(_Written(item, write))
@@ -152,12 +152,12 @@ class Lane:
         self._is_unreadable = await self._send(read, request()) is not None
         is_as_written = read.value == item.name or (read.value is None and write.type != "ok")
         if self._is_unreadable or (is_as_written and not is_final):
-            self._file(read)
+            self._journal.file(read)
             return not self._is_unreadable
         read.final = True
         self._kept.remove(written)
         self._suspects = max(0, self._suspects - 1)
-        self._file(write, read)
+        self._journal.file(write, read)
         if is_final:  # Stores remove the oldest items, so one from the middle is left to a later removal.
             self._read_back.append(item)
         if not is_as_written:
@@ -177,7 +177,7 @@ class Lane:
             with suppress(NotFound):
                 await self._store.remove(self._read_back)
 
-        if await self._send_and_file(REMOVE, None if self._may_forget else self._read_back[-1], request()):
+        if await self._send_and_file(REMOVE, self._read_back[-1], request()):
             self._read_back = []
 
     async def _read_all_back(self) -> None:
@@ -191,16 +191,8 @@ class Lane:
                 await asyncio.sleep(RETRY_S)
 
     def _begin(self, f: str, item: Item, value: str | None = None) -> Operation:
-        if item.shard != self._shard:
-            self._journal.meter.give_up(self.service, self._shard)
-            self._shard = item.shard
+        self._shard = item.shard
         return self._journal.begin(self.service, f, item.name, item.shard, value)
-
-    def _file(self, *operations: Operation) -> None:
-        if self._may_forget:  # It visits each shard so rarely that a report would overstate that shard's outage.
-            for operation in operations:
-                operation.shard = None
-        self._journal.file(*operations)
 
     async def _send(self, operation: Operation, request: Awaitable[None]) -> TenfoldError | None:
         error = await self._journal.send(operation, request)
@@ -211,7 +203,7 @@ class Lane:
         """Send a request that no checker needs, and return whether it succeeded. Without an item, it has no shard."""
         operation = self._begin(f, item) if item else self._journal.begin(self.service, f, self.service, None)
         error = await self._send(operation, request)
-        self._file(operation)
+        self._journal.file(operation)
         return error is None
 
 

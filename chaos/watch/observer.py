@@ -233,6 +233,8 @@ class Observer:
     def _begin_rule(self, rule: Rule) -> ObservedFault:
         target = rule.protocol if rule.kind in ENDPOINT_KINDS else ", ".join(rule.nodes)
         fault = self._begin_fault(step_named(rule.kind.value), target, rule.settings)
+        if rule.kind in (Kind.LATENCY, Kind.SLOW_DISK):
+            fault.delay_ms = 1000 * (rule.amount_s + rule.jitter_s)
         if rule.kind is Kind.PARTITION:
             pairs = ((source, destination) for source in self._nodes for destination in self._nodes)
             fault.links = [pair for pair in pairs if pair[0] != pair[1] and rule.affects_link(*pair)]

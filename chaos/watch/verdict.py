@@ -12,7 +12,8 @@ import msgspec
 from tenfold.chaos.base.report.markup import format_count, format_duration
 from tenfold.chaos.selftest.checkers.fault_periods import find_reported_faults
 from tenfold.chaos.selftest.checkers.injected_faults import injected_faults
-from tenfold.chaos.selftest.checkers.outage_causes import explain_outages
+from tenfold.chaos.selftest.checkers.outage_causes import Explainer
+from tenfold.chaos.selftest.checkers.outages import measure_silences
 from tenfold.chaos.selftest.checkers.register import DURABLE, check_registers
 from tenfold.chaos.selftest.checkers.result import CheckResult, Witness, build_result, summary_figures, verdict_for
 from tenfold.chaos.selftest.checkers.settings import describe_settings
@@ -46,16 +47,24 @@ def check_watch(history: History, path: Path) -> CheckResult:
     violations = [f"{service}: {line}" for service, check in checks.items() for line in check.violations]
     undecided = [f"{service}: {line}" for service, check in checks.items() for line in check.undecided]
     undecided = [*summary.unchecked, *undecided]
+    outages = Explainer(history).explain(
+        silence
+        for silence in sorted(measure_silences(history)[""], key=lambda silence: silence.start_ns)
+        if silence.end_ns > max(summary.complete_since_ns, 0 if silence.errors else summary.warm_since_ns)
+    )
+    longest_ms = summary.longest_outage_ms  # Unlike the history, it covers the whole run.
+    if outages and not summary.dropped:
+        longest_ms = round(1000 * max(outage.duration_s for outage in outages), 1)
     result = msgspec.structs.replace(
         combine_results(results),
         verdict=verdict_for(violations, undecided),
-        max_unavailable_ms=summary.longest_outage_ms,
-        unavailable_p99_ms=summary.longest_outage_ms,  # Of so few outages, the 99th percentile is the longest.
+        max_unavailable_ms=longest_ms,
+        unavailable_p99_ms=longest_ms,  # Of so few outages, the 99th percentile is the longest.
     )
     return CheckResult(
         result=result,
         promise=PROMISE,
-        figures=[*summary_figures(result), ("longest outage", format_duration(summary.longest_outage_ms / 1000))],
+        figures=[*summary_figures(result), ("longest outage", format_duration(longest_ms / 1000))],
         violations=violations,
         undecided=undecided,
         low_confidence_reasons=[] if faults else [NO_FAULT],
@@ -74,7 +83,7 @@ def check_watch(history: History, path: Path) -> CheckResult:
         workloads=results,
         faults=find_reported_faults(history),
         settings=describe_settings(history.header),
-        outages=explain_outages(history),
+        outages=outages,
     )
 
 

@@ -4,13 +4,17 @@ import asyncio
 import os
 import time
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from random import Random, SystemRandom
 from typing import NamedTuple
 
+from tenfold.chaos.base.outage import Outage
+from tenfold.chaos.base.outage_meter import Silence
 from tenfold.chaos.base.report.markup import format_count, format_duration
+from tenfold.chaos.selftest.checkers.leaders import LAG_MS_MIN
+from tenfold.chaos.selftest.checkers.outage_causes import Explainer
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
 from tenfold.chaos.watch.figures import LOCK, TITLES, Figures, Notice, Tone
 from tenfold.chaos.watch.holders import Holders
@@ -87,6 +91,7 @@ class Watcher:
         self._first_nodes = list(self._router.placement.addresses)
         self._lanes: list[Lane] = []
         self._last_outage = ""
+        self._has_had_outage = False
         self._announced_losses = dict.fromkeys(TITLES, 0)
         self._losses_announced_ns = -LOSSES_ANNOUNCED_EVERY_NS
         self._has_removed_abandoned = False
@@ -176,6 +181,8 @@ class Watcher:
             slept_ns = self._journal.now_ns()
             await asyncio.sleep(TICK_S)
             stall_s = (self._journal.now_ns() - slept_ns) / 1e9 - TICK_S
+            if stall_s * 1000 >= LAG_MS_MIN:
+                self._journal.note_own_stall(slept_ns + round(TICK_S * 1e9))
             if stall_s >= OWN_STALL_S:
                 self._announce(
                     f"The clients themselves did not run for {format_duration(stall_s)}, which adds to waits."
@@ -187,9 +194,11 @@ class Watcher:
 
     def _announce_news(self, *, is_last: bool) -> None:
         meter = self._journal.meter
-        if outage := meter.take_ended_outage():
-            self._last_outage = outage
-            self._announce(outage, Tone.GOOD)
+        text, is_outage = meter.take_ended_outage(self._explain)
+        if text:
+            self._last_outage = text if is_outage or not self._has_had_outage else self._last_outage
+            self._has_had_outage |= is_outage
+            self._announce(text, Tone.GOOD)
         losses = {service: counts.lost for service, counts in meter.services.items()}
         new_losses = {service: lost - self._announced_losses[service] for service, lost in losses.items()}
         is_due = is_last or self._journal.now_ns() >= self._losses_announced_ns + LOSSES_ANNOUNCED_EVERY_NS
@@ -199,6 +208,11 @@ class Watcher:
             self._announce(
                 f"Lost {format_count(sum(new_losses.values()), 'acknowledged write')}: {by_service}.", Tone.BAD
             )
+
+    def _explain(self, silences: Sequence[Silence]) -> list[Outage]:
+        history = self._journal.to_history(())
+        history.header.cluster["election_timeout_s"] = self._router.placement.topology.election_timeout_s
+        return Explainer(history).explain(silences)
 
     async def _keep_renewing(self) -> None:
         while True:

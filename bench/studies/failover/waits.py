@@ -1,8 +1,8 @@
 """Writes to every shard at a fixed rate, and finds out how long the writers had to wait.
 
-A put's *wait* lasts from when it was due until it is acknowledged, and includes all its retries. A shard's *gap* is a
-time in which it acknowledged no put. A client can wait for longer than the gap, because a request that was sent to a
-hung node is repeated only after a timeout.
+A put's *wait* lasts from when it was due until it is acknowledged, and includes all its retries. A shard's *gap* is its
+outage, as `chaos/base/outage_meter.py` defines it. A client can wait for longer than the gap, because a request that
+was sent to a hung node is repeated only after a timeout.
 """
 
 import asyncio
@@ -10,8 +10,9 @@ import math
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
-from itertools import pairwise
 from statistics import median
+
+from tenfold.chaos.base.outage_meter import TimedRequest, find_silences
 
 WAITING_MAX = 60
 """A writer skips its turns while this many of its puts wait, so that a long outage does not overload this process."""
@@ -100,13 +101,18 @@ def longest_wait_s(puts: Iterable[Put], since: float) -> float:
 
 
 def longest_gap_s(puts: Iterable[Put], start: float, end: float) -> float:
-    """Return the longest time between `start` and `end` in which one shard acknowledged nothing."""
-    times_by_shard: dict[int, list[float]] = {}
-    for put in puts:
-        times = times_by_shard.setdefault(put.shard, [start, end])
-        if start < put.acknowledged_at < end:
-            times.append(put.acknowledged_at)
-    return max(later - earlier for times in times_by_shard.values() for earlier, later in pairwise(sorted(times)))
+    """Return the longest time between `start` and `end` in which one shard had puts and acknowledged none."""
+    requests = (
+        TimedRequest(put.shard, _to_ns(put.due_at), _to_ns(min(put.acknowledged_at, end)), put.acknowledged_at <= end)
+        for put in puts
+        if put.due_at < end
+    )
+    lengths_ns = (silence.end_ns - max(silence.start_ns, _to_ns(start)) for silence in find_silences(requests))
+    return max([0, *lengths_ns]) / 1e9
+
+
+def _to_ns(time_s: float) -> int:
+    return round(time_s * 1e9)
 
 
 def time_to_full_speed_s(puts: Sequence[Put], start: float, end: float) -> int | None:

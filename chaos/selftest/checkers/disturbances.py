@@ -99,7 +99,7 @@ def find_leaderships(history: History) -> dict[int, list[Leadership]]:
     """Return the leaders that each shard is known to have had, in the order of their terms."""
     earliest: dict[tuple[int, int], Leadership] = {}  # by shard and term
     for event in _sightings(history):
-        time_ns = event.time if event.occurred_ns is None else event.occurred_ns
+        time_ns = event.until_ns or (event.time if event.occurred_ns is None else event.occurred_ns)
         sighting = Leadership(time_ns, event.node or "", event.term)
         key = (event.shard or 0, event.term)
         earliest[key] = min(sighting, earliest.get(key, sighting))

@@ -1,223 +1,170 @@
-"""Gives each outage of a history its cause.
+"""Turns the silences of a history into outages, each with its cause.
 
-A *stall* is a time in which one workload's requests to one shard got no answer; `outages.py` measures them. A stall is
-explained by the obstacles of its shard, which `outage_evidence.py` finds, if they cover nearly all of it. A fault that
-merely coincides with a stall is mentioned, but is not its cause. Stalls with the same cause and about the same start
-and end form one outage.
+A silence is explained by the obstacles of its shard, which `outage_evidence.py` finds, if they cover nearly all of it.
+A fault that merely coincides with it is mentioned, but is not its cause.
 """
 
-from collections.abc import Callable, Iterable, Sequence
-from typing import NamedTuple
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
-from tenfold.chaos.base.outage import Outage, OutageCause
+from tenfold.chaos.base.outage import Outage, OutageCause, describe_effect, name_shards, name_some
+from tenfold.chaos.base.outage_meter import Silence
 from tenfold.chaos.base.report.clock import shown_s
 from tenfold.chaos.base.report.markup import format_duration
-from tenfold.chaos.selftest.checkers.availability import CANARY
 from tenfold.chaos.selftest.checkers.excuses import SECOND_NS
 from tenfold.chaos.selftest.checkers.fault_reach import FaultReach
-from tenfold.chaos.selftest.checkers.leaders import Interval, clip_intervals, covered_ms, was_starved
-from tenfold.chaos.selftest.checkers.node_health import NodeHealth
+from tenfold.chaos.selftest.checkers.leaders import Interval, clip_intervals, covered_ms
 from tenfold.chaos.selftest.checkers.outage_evidence import HELD_BACK, REPLACED, Obstacle, OutageEvidence, overlap_ns
-from tenfold.chaos.selftest.checkers.outages import LONG_OUTAGE_MS, SHORT_OUTAGE_MS, Stall, find_stalls
+from tenfold.chaos.selftest.checkers.outages import LONG_OUTAGE_MS, SHORT_OUTAGE_MS, measure_silences
 from tenfold.chaos.selftest.history import History
 from tenfold.cluster.formats.counts import join_names
 from tenfold.cluster.grouping import group_by_key
-from tenfold.cluster.types import META_SHARD
 
 CATCH_UP_NS = 2 * SECOND_NS
-"""After an obstacle, a client may need this long to give up its attempt, to back off and to find the leader."""
+"""After it has lost its leader, a client may need this long to give up its attempt, and to find the next one."""
 UNPLACED_CATCH_UP_NS = SECOND_NS // 2
 """Requests that name no shard may have waited for something else, such as a Postgres failover, so they get less."""
 EXPLAINED_SHARE_MIN = 0.75
-SAME_START_NS = 1_500_000_000
-"""Stalls of one outage begin within this time, which is more than the canary's pause. Their ends may be twice as far
-apart."""
-NAMED_MAX = 8
-"""A description names at most this many shards or faults."""
-
-
-class _Finding(NamedTuple):
-    """A stall with its cause."""
-
-    stall: Stall
-    cause: OutageCause
-    obstacles: Sequence[Obstacle]
-    """Those of the cause."""
-    is_of_canary: bool = False
+OVERLOADED_SHARE_MIN = 0.5
+"""Starvation is sampled, and short spells are not recorded. As for `cluster-available`, half of the time suffices."""
+MAIN_SHARE_MIN = 0.25
+LEADERLESS = (OutageCause.NO_MAJORITY, OutageCause.ELECTION)
+STOPPAGES = (*LEADERLESS, OutageCause.CLIENTS_CUT_OFF)
 
 
 def explain_outages(history: History, name_workload: Callable[[str], str] = str) -> list[Outage]:
-    """Return the outages in order. Call this within `counting_from`. `name_workload` translates a stored name.
-
-    An outage below `LONG_OUTAGE_MS` is listed only if a fault had left the shard without a leader.
-    """
-    evidence = OutageEvidence(history)
-    stalls = (stall._replace(workload=name_workload(stall.workload)) for stall in find_stalls(history))
-    findings = [_explain(stall, evidence) for stall in stalls]
-    # The canary also asks the shards that no workload uses. `cluster-available` judges the waits that have no cause.
-    of_canary = (_explain(stall, evidence)._replace(is_of_canary=True) for stall in _canary_stalls(history))
-    findings += [finding for finding in of_canary if _is_due_to_fault(finding)]
-    listed = [finding for finding in findings if _is_worth_listing(finding)]
-    circumstances = _Circumstances(history, evidence)
-    outages = [_create_outage(group, circumstances) for group in _group(listed)]
+    """Return the outages in order. Call this within `counting_from`. `name_workload` translates a stored name."""
+    explainer = Explainer(history, name_workload)
+    outages = (one for zone, silences in measure_silences(history).items() for one in explainer.explain(silences, zone))
     return sorted(outages, key=lambda outage: outage.start_s)
 
 
-def _canary_stalls(history: History) -> list[Stall]:
-    requests = (event for event in history.cluster_events if event.f == CANARY and not event.protocol)
-    stalls = (Stall("", event.shard, Interval(event.occurred_ns or 0, event.time)) for event in requests)
-    return [stall for stall in stalls if stall.length_ns >= SHORT_OUTAGE_MS * 1e6]
+class Explainer:
+    """Explains silences from the faults and the observations of a history. It does not read the requests."""
 
-
-def _is_worth_listing(finding: _Finding) -> bool:
-    """Clients that are cut off from a node soon find another route, so a short wait in that time proves nothing."""
-    is_long = finding.stall.length_ns >= LONG_OUTAGE_MS * 1e6
-    return is_long or (_is_due_to_fault(finding) and finding.cause is not OutageCause.CLIENTS_CUT_OFF)
-
-
-def _is_due_to_fault(finding: _Finding) -> bool:
-    return any(state != REPLACED for obstacle in finding.obstacles for state in obstacle.states.values())
-
-
-def _find_obstacles(stall: Stall, evidence: OutageEvidence) -> list[Obstacle]:
-    """A request that names no shard may have needed any data shard."""
-    shards = [stall.shard] if stall.shard is not None else [shard for shard in evidence.shards if shard != META_SHARD]
-    return [obstacle for shard in shards for obstacle in evidence.obstacles(shard, stall.interval, stall.cut_zone)]
-
-
-def _covered_ns(intervals: Iterable[Interval], stall: Stall) -> float:
-    return 1e6 * covered_ms(clip_intervals(intervals, *stall.interval))
-
-
-def _explain(stall: Stall, evidence: OutageEvidence) -> _Finding:
-    obstacles = _find_obstacles(stall, evidence)
-    catch_up_ns = UNPLACED_CATCH_UP_NS if stall.shard is None else CATCH_UP_NS
-    extended = (Interval(one.interval.start_ns, one.interval.end_ns + catch_up_ns) for one in obstacles)
-    if _covered_ns(extended, stall) < EXPLAINED_SHARE_MIN * stall.length_ns:
-        return _Finding(stall, OutageCause.UNEXPLAINED, [])
-    if stall.cut_zone:  # No election would have helped them.
-        obstacles = [obstacle for obstacle in obstacles if obstacle.cause is OutageCause.CLIENTS_CUT_OFF] or obstacles
-    by_cause = group_by_key((obstacle.cause, obstacle) for obstacle in obstacles)
-    lengths_ns = {cause: _covered_ns((one.interval for one in group), stall) for cause, group in by_cause.items()}
-    cause = max(lengths_ns, key=lambda cause: (lengths_ns[cause], cause is OutageCause.NO_MAJORITY))
-    # No election can be won without a majority, so that time counts as both.
-    if lengths_ns.get(OutageCause.NO_MAJORITY, 0) >= (1 - EXPLAINED_SHARE_MIN) * lengths_ns[cause]:
-        cause = OutageCause.NO_MAJORITY
-    return _Finding(stall, cause, by_cause[cause])
-
-
-def _group(findings: Iterable[_Finding]) -> list[list[_Finding]]:
-    """Group the stalls into outages. The first of each is the longest stall of a workload, or else of the canary."""
-    groups: list[list[_Finding]] = []
-    for finding in sorted(findings, key=lambda finding: (finding.is_of_canary, -finding.stall.length_ns)):
-        group = next((group for group in groups if _belongs_with(finding, group[0])), None)
-        if group is None:
-            groups.append([finding])
-        else:
-            group.append(finding)
-    return groups
-
-
-def _belongs_with(finding: _Finding, longest: _Finding) -> bool:
-    if finding.cause is not longest.cause:
-        return False
-    if finding.cause is OutageCause.UNEXPLAINED:
-        return overlap_ns(finding.stall.interval, longest.stall.interval) > 0
-    # A client that began to ask later, or gave up sooner, has still met the same obstacle.
-    has_same_obstacle = _coincide(_span(finding.obstacles), _span(longest.obstacles))
-    return has_same_obstacle or _coincide(finding.stall.interval, longest.stall.interval)
-
-
-def _coincide(interval: Interval, other: Interval) -> bool:
-    is_same_start = abs(interval.start_ns - other.start_ns) <= SAME_START_NS
-    is_same_end = abs(interval.end_ns - other.end_ns) <= 2 * SAME_START_NS
-    return is_same_start and is_same_end and overlap_ns(interval, other) > 0
-
-
-def _span(obstacles: Sequence[Obstacle]) -> Interval:
-    return Interval(min(one.interval.start_ns for one in obstacles), max(one.interval.end_ns for one in obstacles))
-
-
-class _Circumstances:
-    """Says what else the history shows of the time of an unexplained outage."""
-
-    def __init__(self, history: History, evidence: OutageEvidence) -> None:
-        self._history = history
-        self._evidence = evidence
+    def __init__(self, history: History, name_workload: Callable[[str], str] = str) -> None:
+        self._evidence = OutageEvidence(history)
         self._reach = FaultReach(history)
-        self._health = NodeHealth(history)
+        self._name_workload = name_workload
 
-    def describe(self, stalls: Sequence[Stall]) -> str:
-        longest = stalls[0]
-        interval = longest.interval
-        clauses = ["the cause is unknown"]
-        if obstacles := _find_obstacles(longest, self._evidence):
-            explained = format_duration(_covered_ns((one.interval for one in obstacles), longest) / SECOND_NS)
-            clauses = [f"only {explained} of that is explained, when {_describe_states(obstacles)}"]
-        elif faults := [fault for stall in stalls for fault in self._reach.faults_touching(stall.shard, *interval)]:
-            labels = list(dict.fromkeys(fault.label for fault in faults))
-            clauses.append(f"it was during or just after {_name_some(labels)}")
-        else:
-            clauses = ["no fault explains it"]
-        if was_starved(self._history, *interval) or not self._health.were_all_mostly_running(interval):
-            clauses.append("the host was overloaded")
-        return ", and ".join(clauses)
+    def explain(self, silences: Iterable[Silence], zone: str = "") -> list[Outage]:
+        """Return the silences that are outages. With a `zone`, they are those of the clients cut off there."""
+        outages = []
+        for silence, obstacles in self._match(silences, zone):
+            shard, wait = _locate(silence)
+            cause = _choose_cause(obstacles, wait, UNPLACED_CATCH_UP_NS if shard is None else CATCH_UP_NS, zone)
+            own = [obstacle for obstacle in obstacles if obstacle.cause is cause]
+            if silence.length_ns < LONG_OUTAGE_MS * 1e6 and not (cause in LEADERLESS and _is_due_to_fault(own)):
+                continue
+            reason = _give_reason(cause, own) if own else self._describe_circumstances(shard, wait, obstacles)
+            name = self._name_workload(str(silence.part)) if shard is None and silence.part else "the service"
+            subject = name if shard is None else name_shards([shard])
+            outages.append(
+                Outage(
+                    start_s=round(shown_s(silence.start_ns), 6),
+                    duration_s=round(silence.length_ns / SECOND_NS, 6),
+                    shards=[] if shard is None else [shard],
+                    nodes=list(_states(own)),
+                    cause=cause,
+                    description=_describe(cause, subject, wait, own, reason, zone),
+                    reason=reason,
+                    zone=zone,
+                )
+            )
+        return outages
+
+    def _match(self, silences: Iterable[Silence], zone: str) -> Iterator[tuple[Silence, list[Obstacle]]]:
+        """Yield the silences that may be outages, with their obstacles.
+
+        A new leader is seen some time after it has begun to answer. An election therefore explains only the silence
+        that it overlaps most.
+        """
+        candidates = (silence for silence in silences if silence.length_ns >= SHORT_OUTAGE_MS * 1e6)
+        obstacles = {silence: self._evidence.obstacles(*_locate(silence), zone) for silence in candidates}
+        elections = group_by_key(
+            ((silence.part, one.interval), (overlap_ns(one.interval, _locate(silence)[1]), silence))
+            for silence, own in obstacles.items()
+            for one in own
+            if one.cause is OutageCause.ELECTION
+        )
+        explained = {(max(overlaps)[1], interval) for (_, interval), overlaps in elections.items()}
+        for silence, own in obstacles.items():
+            kept = [one for one in own if one.cause is not OutageCause.ELECTION or (silence, one.interval) in explained]
+            yield silence, kept
+
+    def _describe_circumstances(self, shard: int | None, wait: Interval, obstacles: Sequence[Obstacle]) -> str:
+        """Say what the history shows of the time of an unexplained outage."""
+        if of_faults := [obstacle for obstacle in obstacles if obstacle.cause is not OutageCause.OVERLOAD]:
+            explained = format_duration(_share(of_faults, wait) * (wait.end_ns - wait.start_ns) / SECOND_NS)
+            return f"; only {explained} of that is explained, when {_describe_states(of_faults)}"
+        if labels := list(dict.fromkeys(fault.label for fault in self._reach.faults_touching(shard, *wait))):
+            return f"; the cause is unknown, and it was during or just after {name_some(labels)}"
+        return "; no fault explains it"
 
 
-def _create_outage(group: Sequence[_Finding], circumstances: _Circumstances) -> Outage:
-    longest, cause = group[0].stall, group[0].cause
-    obstacles = [obstacle for finding in group for obstacle in finding.obstacles]
-    stalls = [finding.stall for finding in group]
-    shards = sorted({one.shard for one in obstacles} | {stall.shard for stall in stalls if stall.shard is not None})
-    length = format_duration(longest.length_ns / SECOND_NS)
-    if len(shards) > 1 and any(_is_much_shorter(shard, group) for shard in shards):
-        length = f"up to {length}"
-    if cause is OutageCause.UNEXPLAINED:
-        description = f"{_name_requests(stalls, shards)} got no answer for {length}; {circumstances.describe(stalls)}"
-    else:
-        description = _describe_with_recovery(group[0], _name_shards(shards), length, obstacles)
-        if longest.cut_zone and cause is OutageCause.CLIENTS_CUT_OFF:
-            description = f"in zone {longest.cut_zone}, {description}"
-    return Outage(
-        start_s=round(shown_s(longest.interval.start_ns), 3),
-        duration_s=round(longest.length_ns / SECOND_NS, 4),
-        shards=shards,
-        nodes=list(_states(obstacles)),
-        cause=cause,
-        description=description,
+def _locate(silence: Silence) -> tuple[int | None, Interval]:
+    """Return the shard, if the silence is that of one, and the time."""
+    return silence.part if isinstance(silence.part, int) else None, Interval(silence.start_ns, silence.end_ns)
+
+
+def _share(obstacles: Iterable[Obstacle], wait: Interval, catch_up_ns: int = 0) -> float:
+    """Return how much of a wait the obstacles cover, if each stoppage lasts `catch_up_ns` longer."""
+    intervals = (
+        Interval(one.interval.start_ns, one.interval.end_ns + (catch_up_ns if one.cause in STOPPAGES else 0))
+        for one in obstacles
     )
+    return 1e6 * covered_ms(clip_intervals(intervals, *wait)) / (wait.end_ns - wait.start_ns)
 
 
-def _is_much_shorter(shard: int, group: Sequence[_Finding]) -> bool:
-    longest_ns = max((finding.stall.length_ns for finding in group if finding.stall.shard == shard), default=0)
-    return longest_ns < EXPLAINED_SHARE_MIN * group[0].stall.length_ns
+def _choose_cause(obstacles: Sequence[Obstacle], wait: Interval, catch_up_ns: int, zone: str) -> OutageCause:
+    """Return the first cause that covers `MAIN_SHARE_MIN` of the wait, or else the one that covers most.
+
+    A cause comes before its consequences. No election can be won without a majority, none helps clients that are cut
+    off with their zone, and a leader that is replaced without a fault may have been slow or starved.
+    """
+    by_cause = group_by_key((obstacle.cause, obstacle) for obstacle in obstacles)
+    shares = {cause: _share(by_cause[cause], wait) for cause in OutageCause if cause in by_cause}
+    is_overloaded = shares.get(OutageCause.OVERLOAD, 0) >= OVERLOADED_SHARE_MIN
+    if _share(obstacles, wait, catch_up_ns) < EXPLAINED_SHARE_MIN and not is_overloaded:
+        return OutageCause.UNEXPLAINED
+    if zone and OutageCause.CLIENTS_CUT_OFF in shares:
+        return OutageCause.CLIENTS_CUT_OFF
+    ranked = sorted(shares, key=lambda cause: cause is OutageCause.ELECTION and not _is_due_to_fault(by_cause[cause]))
+    main = (cause for cause in ranked if shares[cause] >= MAIN_SHARE_MIN)
+    return next(main, max(shares, key=shares.__getitem__))
 
 
-def _describe_with_recovery(longest: _Finding, shards: str, length: str, obstacles: Sequence[Obstacle]) -> str:
-    """Say so if the requests still waited for long after the cause had ended."""
-    recovery_ns = longest.stall.interval.end_ns - _span(longest.obstacles).end_ns
-    if recovery_ns < SECOND_NS:
-        return _describe(longest.cause, shards, length, obstacles)
-    if 2 * recovery_ns < longest.stall.length_ns:
-        recovery = format_duration(recovery_ns / SECOND_NS)
-        return _describe(longest.cause, shards, f"{length} (including {recovery} to resume)", obstacles)
-    cause_length = format_duration((longest.stall.length_ns - recovery_ns) / SECOND_NS)
-    return f"{_describe(longest.cause, shards, cause_length, obstacles)}, but requests waited {length}"
+def _is_due_to_fault(obstacles: Iterable[Obstacle]) -> bool:
+    return any(state != REPLACED for obstacle in obstacles for state in obstacle.states.values())
 
 
-def _describe(cause: OutageCause, shards: str, length: str, obstacles: Sequence[Obstacle]) -> str:
-    if cause is OutageCause.NO_MAJORITY:
-        return f"{shards} had no majority for {length}, because {_describe_states(obstacles)}"
+def _give_reason(cause: OutageCause, obstacles: Sequence[Obstacle]) -> str:
+    states = _states(obstacles)
+    if cause is OutageCause.OVERLOAD:
+        return ", because the host was busy"
     if cause is OutageCause.CLIENTS_CUT_OFF:
-        if HELD_BACK in _states(obstacles).values():
-            return f"clients could not reach {shards} for {length}, because the next fault needed idle shards"
-        nodes = join_names(list(_states(obstacles)))
-        return f"clients could not reach {shards} for {length}, because they were cut off from {nodes}"
-    successors = _in_order({obstacle.successor for obstacle in obstacles} - {""})
-    ending = f"{_with_verb(successors)} elected" if successors else "no other leader was elected meanwhile"
-    if set(_states(obstacles).values()) == {REPLACED}:
-        return f"{shards} had no leader for {length}, although the old one had no fault; {ending}"
-    return f"{shards} had no leader for {length}, because {_describe_states(obstacles)}; {ending}"
+        if HELD_BACK in states.values():
+            return ", because the next fault needed idle shards"
+        return f", because they were cut off from {join_names(list(states))}"
+    if not _is_due_to_fault(obstacles):
+        return ", although the old one had no fault"
+    return f", because {_describe_states(obstacles)}"
+
+
+def _describe(
+    cause: OutageCause, subject: str, wait: Interval, obstacles: Sequence[Obstacle], reason: str, zone: str
+) -> str:
+    """Name the winner of an election, and say so if the requests still waited for long after a stoppage had ended."""
+    if cause is OutageCause.ELECTION:
+        winners = _in_order({obstacle.successor for obstacle in obstacles} - {""})
+        reason += f"; {_with_verb(winners)} elected" if winners else "; no other leader was elected meanwhile"
+    length_s = (wait.end_ns - wait.start_ns) / SECOND_NS
+    resume_s = (wait.end_ns - max(one.interval.end_ns for one in obstacles)) / SECOND_NS if cause in STOPPAGES else 0
+    length = format_duration(length_s)
+    if resume_s >= 1 and 2 * resume_s < length_s:
+        length += f" (including {format_duration(resume_s)} to resume)"
+    elif resume_s >= 1:
+        length, reason = format_duration(length_s - resume_s), f"{reason}, but requests waited {length}"
+    return describe_effect(cause, subject, length, zone) + reason
 
 
 def _states(obstacles: Sequence[Obstacle]) -> dict[str, str]:
@@ -242,23 +189,3 @@ def _with_verb(nodes: Sequence[str]) -> str:
 def _in_order(nodes: Iterable[str]) -> list[str]:
     """Sort n2 before n10."""
     return sorted(nodes, key=lambda node: (len(node), node))
-
-
-def _name_some(names: Sequence[str]) -> str:
-    if len(names) > NAMED_MAX:
-        names = [*names[: NAMED_MAX - 1], f"{len(names) - NAMED_MAX + 1} more"]
-    return join_names(names)
-
-
-def _name_shards(shards: Sequence[int]) -> str:
-    names = ["0 (metadata)" if shard == META_SHARD else str(shard) for shard in shards]
-    if len(shards) > NAMED_MAX and shards[-1] - shards[0] == len(shards) - 1:
-        return f"shards {names[0]} to {names[-1]}"
-    return f"{'shard' if len(names) == 1 else 'shards'} {_name_some(names)}"
-
-
-def _name_requests(stalls: Sequence[Stall], shards: Sequence[int]) -> str:
-    """Name the workloads as well as the shards, which may have answered other workloads meanwhile."""
-    workloads = sorted({stall.workload for stall in stalls if stall.workload})
-    senders = f" of {_name_some(workloads)}" if workloads else ""
-    return f"requests{senders}" + (f" to {_name_shards(shards)}" if shards else "")

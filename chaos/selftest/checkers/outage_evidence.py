@@ -7,9 +7,10 @@ Such a period is an *obstacle*. It rests on the recorded faults, voters and lead
   leader had no fault, it begins two election timeouts before the next leader is seen. That needs a recorded campaign,
   because the change of leader may otherwise have been a planned transfer, which has no election.
   An election explains only `ELECTION_TIMEOUTS_MAX` timeouts from its start, and from each return of the majority.
-* The clients are cut off while a fault keeps them from a leader that can lead, or from all voters.
-* A partition `with_clients` cuts only some clients off. If the zone of a request is not recorded, the partition
-  explains its wait only if that lasted until the end, and the canary, which is in no zone, got an answer meanwhile.
+* The clients are cut off while a fault keeps them from a leader that can lead, or from all voters. A partition
+  `with_clients` cuts off only those of its zones.
+* A shard is slow while a fault delays its leader, or so many voters that the others are no majority.
+* The host is overloaded while it starves a node, or while the experiment's own process or the host's disk is late.
 """
 
 from bisect import bisect_right
@@ -22,17 +23,18 @@ from typing import NamedTuple
 from tenfold.chaos.base.outage import OutageCause
 from tenfold.chaos.nemesis.catalog import CLOSED_PORT_NOTE, SILENT
 from tenfold.chaos.nemesis.effects import Effect
+from tenfold.chaos.nemesis.faults.disk import SlowDisk
 from tenfold.chaos.nemesis.target import failover_unit_s
-from tenfold.chaos.selftest.checkers.availability import CANARY
 from tenfold.chaos.selftest.checkers.disturbances import Leadership, find_leaderships
 from tenfold.chaos.selftest.checkers.excuses import SECOND_NS
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_fault_periods
-from tenfold.chaos.selftest.checkers.leaders import Interval
-from tenfold.chaos.selftest.checkers.node_health import VoterSets
+from tenfold.chaos.selftest.checkers.leaders import DELAYS_ALLOWED, UNRECORDED_DELAY_MS, Interval, lag_intervals
+from tenfold.chaos.selftest.checkers.node_health import STARVED, VoterSets, is_majority
 from tenfold.chaos.selftest.checkers.shard_health import ShardHealth, assess_shard
 from tenfold.chaos.selftest.checkers.stability import CAMPAIGN, Cause
 from tenfold.chaos.selftest.history import History
 from tenfold.cluster.topology import DEFAULT_TOPOLOGY
+from tenfold.cluster.types import META_SHARD
 
 # The states of a node. Each completes "n1 was".
 DOWN = "down"
@@ -44,11 +46,12 @@ CUT_OFF = "cut off"
 REPLACED = "replaced as leader"
 UNREACHABLE = "unreachable"
 HELD_BACK = "kept idle"
+SLOW_TO_SYNC = "slow to sync"
+BEHIND_SLOW_LINKS = "behind slow links"
+SHORT_OF_CPU = "short of CPU"
 
 BROKEN_LINKS = "broken-links"
 """The event of `CLUSTER` with which `chaos watch` records the `links` that the nodes report as broken from now on."""
-HEALING_NS = SECOND_NS
-"""A partition may be gone this long before its end is recorded."""
 SILENCE_TIMEOUTS = 2
 """A follower campaigns after at most this many election timeouts without its leader."""
 ELECTION_TIMEOUTS_MAX = 5
@@ -58,7 +61,6 @@ ELECTION_TIMEOUTS_MAX = 5
 class Obstacle(NamedTuple):
     """A period in which a shard could not answer. `states` says what was wrong with each node that is to blame."""
 
-    shard: int
     cause: OutageCause
     interval: Interval
     states: Mapping[str, str]
@@ -81,6 +83,7 @@ class _Stretch(NamedTuple):
     """The nodes that the clients cannot reach."""
     is_held: bool
     """Whether the experiment holds its clients back, so that a fault finds the shards idle."""
+    delays: Sequence[FaultPeriod]
 
 
 class OutageEvidence:
@@ -102,34 +105,60 @@ class OutageEvidence:
         self._stretches = list(_split_at_faults(history, nodes))
         self._obstacles: dict[int, list[Obstacle]] = {}
         self._zone_cuts = [fault for fault in find_fault_periods(history) if fault.client_zones]
-        self._canary_answers = [
-            event for event in history.cluster_events if (event.f, event.type, event.protocol) == (CANARY, "ok", None)
+        self._overloads = [(interval, "") for interval in lag_intervals(history)]
+        self._overloads += [
+            (Interval(event.occurred_ns or 0, event.until_ns or event.time), event.node or "")
+            for event in history.cluster_events
+            if event.f == STARVED
         ]
 
-    @property
-    def shards(self) -> list[int]:
-        """The shards whose voters the history names."""
-        return sorted(self._voters)
+    def obstacles(self, shard: int | None, wait: Interval, cut_zone: str = "") -> list[Obstacle]:
+        """Return the obstacles that overlap a wait, for clients that may be in a `cut_zone`.
 
-    def obstacles(self, shard: int, interval: Interval, cut_zone: str = "") -> list[Obstacle]:
-        """Return the obstacles of a shard that overlap the interval, for clients that may be in a `cut_zone`."""
-        if shard not in self._obstacles:
-            self._obstacles[shard] = self._find_obstacles(shard) if shard in self._voters else []
-        overlapping = [obstacle for obstacle in self._obstacles[shard] if overlap_ns(obstacle.interval, interval)]
-        return [*overlapping, *self._find_cut_zones(shard, interval, cut_zone)]
+        A request without a shard may have needed any data shard.
+        """
+        obstacles = [
+            Obstacle(OutageCause.OVERLOAD, interval, {node: SHORT_OF_CPU} if node else {})
+            for interval, node in self._overloads
+            if overlap_ns(interval, wait)
+        ]
+        for needed in self._voters.keys() - {META_SHARD} if shard is None else self._voters.keys() & {shard}:
+            if needed not in self._obstacles:
+                self._obstacles[needed] = self._find_obstacles(needed)
+            obstacles += [
+                *self._obstacles[needed],
+                *self._find_delays(needed, wait),
+                *self._find_cuts(needed, cut_zone),
+            ]
+        return [obstacle for obstacle in obstacles if overlap_ns(obstacle.interval, wait)]
 
-    def _find_cut_zones(self, shard: int, wait: Interval, cut_zone: str) -> Iterator[Obstacle]:
+    def _find_cuts(self, shard: int, zone: str) -> Iterator[Obstacle]:
         for cut in self._zone_cuts:
-            start_ns, end_ns = max(cut.start_ns, wait.start_ns), min(cut.end_ns, wait.end_ns)
-            if start_ns >= end_ns or shard not in self._voters:
+            if zone in cut.client_zones:
+                voters = {voter for voters in self._voters_at(shard, cut.start_ns) for voter in voters}
+                beyond = dict.fromkeys((node for node in voters if (cut.target, node) in cut.cut_links), UNREACHABLE)
+                yield Obstacle(OutageCause.CLIENTS_CUT_OFF, Interval(cut.start_ns, cut.end_ns), beyond)
+
+    def _find_delays(self, shard: int, wait: Interval) -> Iterator[Obstacle]:
+        """A fault explains no more of a wait than `DELAYS_ALLOWED` times its delay."""
+        for stretch in self._stretches:
+            if not stretch.delays or not overlap_ns(stretch.interval, wait):
                 continue
-            answers_ns = (answer.time for answer in self._canary_answers if answer.shard == shard)
-            has_served_others = any(start_ns < answer_ns < end_ns for answer_ns in answers_ns)
-            if cut_zone in cut.client_zones or (has_served_others and cut.end_ns <= wait.end_ns + HEALING_NS):
-                voters = {voter for voters in self._voters_at(shard, start_ns) for voter in voters}
-                beyond = sorted(node for node in voters if (cut.target, node) in cut.cut_links)
-                interval = Interval(cut.start_ns, cut.end_ns)
-                yield Obstacle(shard, OutageCause.CLIENTS_CUT_OFF, interval, dict.fromkeys(beyond, UNREACHABLE))
+            voter_sets = self._voters_at(shard, stretch.interval.start_ns)
+            voters = {voter for voters in voter_sets for voter in voters}
+            slow = {node for fault in stretch.delays for node in fault.target.split(", ")}
+            if is_majority(voters - slow - stretch.failures.keys(), voter_sets):
+                slow &= {leadership.node for leadership, _, term in self._terms(shard) if overlap_ns(term, wait)}
+            for fault in stretch.delays:
+                if nodes := slow & voters & {*fault.target.split(", ")}:
+                    is_disk = fault.kind == SlowDisk.name
+                    start_ns = max(fault.start_ns, wait.start_ns)
+                    length_ns = round(DELAYS_ALLOWED * (fault.delay_ms or UNRECORDED_DELAY_MS) * 1e6)
+                    yield Obstacle(
+                        OutageCause.SLOW_DISK if is_disk else OutageCause.SLOW_LINK,
+                        Interval(start_ns, min(start_ns + length_ns, fault.end_ns + length_ns // DELAYS_ALLOWED)),
+                        dict.fromkeys(nodes, SLOW_TO_SYNC if is_disk else BEHIND_SLOW_LINKS),
+                    )
 
     def _find_obstacles(self, shard: int) -> list[Obstacle]:
         health = []
@@ -139,7 +168,7 @@ class OutageEvidence:
             assessment = assess_shard(voter_sets, stretch.failures, stretch.lost_peers, CUT_OFF)
             health.append((stretch.interval, assessment))
             if not assessment.has_majority:
-                obstacles.append(Obstacle(shard, OutageCause.NO_MAJORITY, stretch.interval, assessment.troubles))
+                obstacles.append(Obstacle(OutageCause.NO_MAJORITY, stretch.interval, assessment.troubles))
             elif stretch.unreachable:
                 obstacles += self._find_cut_clients(shard, stretch, voter_sets, assessment)
         returns_ns = [obstacle.interval.end_ns for obstacle in obstacles if obstacle.cause is OutageCause.NO_MAJORITY]
@@ -183,14 +212,14 @@ class OutageEvidence:
                 continued = losses.pop()  # A node that was down does not lead again without an election.
                 start_ns, states = continued.interval.start_ns, dict(continued.states)
             loss = Interval(start_ns, min(interval.end_ns, term.end_ns))
-            losses.append(Obstacle(shard, OutageCause.ELECTION, loss, states))
+            losses.append(Obstacle(OutageCause.ELECTION, loss, states))
         if successor is not None:
-            last = Obstacle(shard, OutageCause.ELECTION, Interval(term.end_ns - self._silence_ns, term.end_ns), {})
+            last = Obstacle(OutageCause.ELECTION, Interval(term.end_ns - self._silence_ns, term.end_ns), {})
             if losses and (losses[-1].interval.end_ns >= last.interval.start_ns or DOWN in losses[-1].states.values()):
                 last = losses.pop()
             if last.states or (shard, successor.term) in self._elections:
                 interval = Interval(last.interval.start_ns, term.end_ns)
-                yield Obstacle(shard, last.cause, interval, last.states or {leader: REPLACED}, successor.node)
+                yield Obstacle(last.cause, interval, last.states or {leader: REPLACED}, successor.node)
         yield from losses
 
     def _find_cut_clients(
@@ -199,13 +228,13 @@ class OutageEvidence:
         voters = {voter for voters in voter_sets for voter in voters}
         if voters <= stretch.unreachable:
             states = dict.fromkeys(voters, HELD_BACK if stretch.is_held else UNREACHABLE)
-            yield Obstacle(shard, OutageCause.CLIENTS_CUT_OFF, stretch.interval, states)
+            yield Obstacle(OutageCause.CLIENTS_CUT_OFF, stretch.interval, states)
             return
         for leadership, _, term in self._terms(shard):
             if leadership.node in stretch.unreachable - health.troubles.keys() and overlap_ns(term, stretch.interval):
                 start_ns, end_ns = stretch.interval
                 interval = Interval(max(start_ns, term.start_ns), min(end_ns, term.end_ns))
-                yield Obstacle(shard, OutageCause.CLIENTS_CUT_OFF, interval, {leadership.node: UNREACHABLE})
+                yield Obstacle(OutageCause.CLIENTS_CUT_OFF, interval, {leadership.node: UNREACHABLE})
 
 
 def overlap_ns(interval: Interval, other: Interval) -> int:
@@ -246,7 +275,9 @@ def _split_at_faults(history: History, nodes: set[str]) -> Iterator[_Stretch]:
         failures = {
             node: state for fault in active if (state := _state_during(fault)) for node in fault.target.split(", ")
         }
-        yield _Stretch(interval, failures, _find_lost_peers(active, nodes, failures), frozenset(unreachable), is_held)
+        lost_peers = _find_lost_peers(active, nodes, failures)
+        delays = [fault for fault in active if fault.step.effects & Effect.DELAYS]
+        yield _Stretch(interval, failures, lost_peers, frozenset(unreachable), is_held, delays)
 
 
 def _read_broken_links(history: History) -> Iterator[tuple[FaultPeriod, Interval]]:

@@ -3,7 +3,8 @@
 A leader is deposed when it learns of a higher term. That is blamed on the campaigns for the term after its own, since
 all later ones only followed from those. The nodes report their campaigns, which become events of `CLUSTER`:
 
-campaign  at `occurred_ns`, `node` raised the term of `shard` to `term`; `value` is the `Cause`; it is `ok` if it won
+campaign  at `occurred_ns`, `node` raised the term of `shard` to `term`; `value` is the `Cause`; it is `ok` if it won,
+          which it did at `until_ns`
 led       from `occurred_ns`, `node` led `shard` in `term`; it is `fail` if it was next seen in a higher term
 
 A won pre-vote is excused, because a majority had then stopped hearing from the leader. So is a transfer of leadership,

@@ -168,6 +168,10 @@ class NodeWatch:
         if (node, shard, campaign.term) in self._recorded_campaigns:
             return
         self._recorded_campaigns.add((node, shard, campaign.term))
+
+        def on_history_clock(time_s: float) -> int:
+            return max(0, self._recorder.now_ns() - round((now_s - time_s) * SECOND_NS))
+
         self._recorder.record(
             CLUSTER,
             "ok" if campaign.won_s else "fail",
@@ -176,7 +180,8 @@ class NodeWatch:
             shard=shard,
             term=campaign.term,
             value=cause_of(campaign).value,
-            occurred_ns=max(0, self._recorder.now_ns() - round((now_s - campaign.began_s) * SECOND_NS)),
+            occurred_ns=on_history_clock(campaign.began_s),
+            until_ns=on_history_clock(campaign.won_s) if campaign.won_s else None,
         )
 
 

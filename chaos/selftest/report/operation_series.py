@@ -13,6 +13,7 @@ from itertools import groupby
 from math import ceil
 from typing import NamedTuple
 
+from tenfold.chaos.base.outage_meter import Silence
 from tenfold.chaos.base.report.page import DASHED, DOTTED, FIRST_TONE, THIRD_TONE, Series
 from tenfold.chaos.base.statistics import percentile
 from tenfold.chaos.selftest.checkers.confidence import was_abandoned
@@ -20,9 +21,8 @@ from tenfold.chaos.selftest.checkers.leaders import Interval
 from tenfold.chaos.selftest.checkers.outages import (
     GIVEN_UP,
     LONG_OUTAGE_MS,
-    Stall,
     completed_requests,
-    find_stalls,
+    measure_silences,
     waits_on_purpose,
     was_answered,
     was_dropped,
@@ -75,7 +75,7 @@ def client_series(history: History) -> ClientSeries:
     """Return the series of the requests that ended. A killed worker's last request has no known length."""
     buckets = _Buckets(history.end_ns)
     requests = completed_requests(history)
-    latency = _latency(requests, find_stalls(history), buckets)
+    latency = _latency(requests, measure_silences(history)[""], buckets)
     throughput = _throughput(requests, buckets, provokes_errors(history))
     return ClientSeries(throughput, latency, _waiting(requests, buckets))
 
@@ -129,9 +129,13 @@ def _find_idle(requests: Sequence[Operation], buckets: _Buckets) -> set[int]:
     return {position for run in runs if len(run) >= IDLE_BUCKETS_MIN for position in run}
 
 
-def _latency(requests: Sequence[Operation], stalls: Iterable[Stall], buckets: _Buckets) -> list[Series]:
-    """An error that comes at once is no good latency. It is left out, and the stall counts as one request instead."""
-    waits = [(stall.shard, *stall.interval) for stall in stalls if _is_stuck(stall.length_ns)]
+def _latency(requests: Sequence[Operation], silences: Iterable[Silence], buckets: _Buckets) -> list[Series]:
+    """An error that comes at once is no good latency. It is left out, and the silence counts as one request instead."""
+    waits = [
+        (silence.part if isinstance(silence.part, int) else None, silence.start_ns, silence.end_ns)
+        for silence in silences
+        if _is_stuck(silence.length_ns)
+    ]
     waits += [
         (request.shard, request.invoked_ns, request.done_ns)
         for request in requests

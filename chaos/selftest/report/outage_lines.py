@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from tenfold.chaos.base.outage import Outage, OutageCause
+from tenfold.chaos.base.outage import Outage, OutageCause, headline_outages, merge_outages
 from tenfold.chaos.base.report.markup import format_count, format_duration
 from tenfold.chaos.selftest.checkers.result import one_line
 from tenfold.cluster.formats.counts import join_names
@@ -14,19 +14,22 @@ NOUNS = {
     OutageCause.NO_MAJORITY: "without a majority",
     OutageCause.ELECTION: "for an election",
     OutageCause.CLIENTS_CUT_OFF: "with clients cut off",
+    OutageCause.SLOW_DISK: "for a slow disk",
+    OutageCause.SLOW_LINK: "for a slow link",
+    OutageCause.OVERLOAD: "for overload",
     OutageCause.UNEXPLAINED: "unexplained",
 }
 
 
 def outage_lines(outages: Sequence[Outage], lines_max: int = OUTAGES_MAX) -> list[str]:
     """Return a line for each outage, in order. If there are too many, the last line sums up the rest."""
+    outages = merge_outages(outages)
     if len(outages) <= lines_max:
         return [describe_outage(outage) for outage in outages]
-    longest = max(outages, key=lambda outage: outage.duration_s)
-    # A busy host causes many unexplained outages, which must not hide the effects of the faults.
-    ranked = sorted(
-        outages, key=lambda one: (one is not longest, one.cause is OutageCause.UNEXPLAINED, -one.duration_s)
-    )
+    longest = max(headline_outages(outages), key=lambda outage: outage.duration_s, default=None)
+    # A busy host causes many outages, which must not hide the effects of the faults. Nor must a zone's own clients.
+    minor = (OutageCause.OVERLOAD, OutageCause.UNEXPLAINED)
+    ranked = sorted(outages, key=lambda one: (one is not longest, one.cause in minor, bool(one.zone), -one.duration_s))
     shown, others = ranked[: lines_max - 1], ranked[lines_max - 1 :]
     by_cause = group_by_key((outage.cause, outage) for outage in others)
     counts = join_names([f"{len(group)} {NOUNS[cause]}" for cause, group in by_cause.items()])
@@ -45,5 +48,5 @@ def outage_rows(outages: Sequence[Outage]) -> list[list[str]]:
     """Return the cells under `OUTAGE_COLUMNS`."""
     return [
         [f"{outage.start_s:.2f} s", format_duration(outage.duration_s), outage.cause.value, outage.description]
-        for outage in outages
+        for outage in merge_outages(outages)
     ]

@@ -79,7 +79,7 @@ def outages_section(history: History, outages: Sequence[Outage]) -> Block | None
         return None
     return section(
         "Outages",
-        "An outage is a time in which a shard had requests of a workload and answered none. One below "
+        "An outage is a time in which a shard had requests and answered none. One below "
         f"{LONG_OUTAGE_MS} ms is listed only if a fault had left the shard without a leader.",
         table(OUTAGE_COLUMNS, outage_rows(outages[:ROWS_MAX])) if outages else None,
         omission(ROWS_MAX, len(outages), "outages"),

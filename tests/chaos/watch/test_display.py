@@ -5,9 +5,10 @@ from io import StringIO
 import msgspec
 from rich.console import Console
 
+from tenfold.chaos.selftest.checkers.outage_causes import Explainer
 from tenfold.chaos.watch.display import draw_figures, format_line
 from tenfold.chaos.watch.figures import TITLES, Figures, LockFigures, ServiceFigures, StalledShard
-from tenfold.chaos.watch.journal import Journal
+from tenfold.chaos.watch.journal import Journal, ObservedFault
 
 LOCK = LockFigures('lock "demo": free', "", 0, False, 0.0, 3.0, "")
 
@@ -34,7 +35,7 @@ class Requests:
 
     def outage(self, at_s):
         self.now_s = at_s
-        return self.meter.take_ended_outage()
+        return self.meter.take_ended_outage(Explainer(self.journal.to_history(())).explain)[0]
 
 
 def test_a_request_is_shown_while_it_waits_and_an_outage_spans_its_failures():
@@ -49,6 +50,7 @@ def test_a_request_is_shown_while_it_waits_and_an_outage_spans_its_failures():
     assert requests.outage(6.9) == ""
     requests.end(7.0, second)
     expected = "Writes and reads stopped for 6.0 s in shard 7, and have resumed. 1 request ended in an error."
+    expected += " Cause: unexplained; no fault explains it."
     assert (requests.outage(8.0), requests.outage(9.0)) == (expected, "")
 
 
@@ -58,8 +60,30 @@ def test_a_short_outage_is_reported_only_for_a_fault_even_if_that_is_noticed_lat
     assert requests.outage(5.0) == ""
     requests.end(10.3, requests.begin(10.0, shard=3))
     requests.end(10.41, requests.begin(10.4, shard=4))
+    requests.journal.note_replicas({3: ["n1"]})
+    requests.journal.faults.append(ObservedFault("down", "restart", "n1", "", 10 * 10**9, 10_410_000_000))
     requests.meter.expect_outage()
-    assert requests.outage(13.0) == "Writes and reads stopped for 300 ms in shard 3, and have resumed. None failed."
+    assert requests.outage(13.0) == (
+        "Writes and reads stopped for 300 ms in shard 3, and have resumed. None failed. "
+        "Cause: no-majority, because n1 was down."
+    )
+
+
+def test_a_slow_request_is_no_outage_while_its_shard_answers_others():
+    requests = Requests()
+    slow = requests.begin(1.0, shard=2)
+    requests.end(1.11, requests.begin(1.1, shard=2))
+    requests.now_s = 3.0
+    assert requests.meter.figures_of("kv", 0).waiting == 1 and not requests.meter.stalled_shards(str)
+    requests.end(4.0, slow)
+    assert requests.outage(9.0) == "" and requests.meter.longest_outage_s == 0.11
+
+
+def test_a_stall_of_the_watcher_itself_is_overload():
+    requests = Requests()
+    requests.end(3.0, requests.begin(1.0, shard=2))
+    requests.journal.note_own_stall(since_ns=1_100_000_000)
+    assert requests.outage(9.0).endswith("Cause: overload, because the host was busy.")
 
 
 def test_the_table_of_a_long_bad_day_fits_80_columns_whole():

@@ -88,7 +88,10 @@ class StreamChannel:
 
     async def open(self, lane: str) -> LaneGuarantees:
         await self._stream.create(lane, partitions=PARTITIONS)
-        return LaneGuarantees(ordered=True, commits_offsets=True)
+        return LaneGuarantees(ordered=True, commits_offsets=True, shard_of_item=partial(self._shard_of_item, lane))
+
+    def _shard_of_item(self, lane: str, item: str) -> int:
+        return self._stream._topics.shard_of(lane, _sender_of(item) % PARTITIONS)
 
     async def send(self, lane: str, items: Sequence[str], *, deadline_s: float) -> None:
         """Append the items as one batch. Sending the same items again is a retry of that batch."""
@@ -230,7 +233,7 @@ def _sender_of(item: str) -> int:
 
 
 def check_streams(history: History, path: Path) -> CheckResult:
-    """Check the deliveries. A lane's shard is that of its consumer group, and its partitions may be in others."""
+    """Check the deliveries. In histories up to 0.12.0, a send names the shard of its group, not of its partition."""
     shards = history.header.cluster.get("shards")
 
     def find_shard(send: Operation) -> int | None:

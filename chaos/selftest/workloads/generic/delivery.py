@@ -83,6 +83,8 @@ class LaneGuarantees(NamedTuple):
     """An item moves to a dead-letter queue after the checker's `DELIVERIES_MAX` deliveries."""
     commits_offsets: bool = False
     """An acknowledgement commits an offset, so only a prefix of a batch can be acknowledged."""
+    shard_of_item: Callable[[str], int] | None = None
+    """Returns the shard that stores an item and its batch, if that is not the lane's own."""
 
 
 class Channel(Protocol):
@@ -272,10 +274,11 @@ class DeliveryWorkload(BaseWorkload):
             await producer.channel.send(lane.name, items, deadline_s=DEADLINE_S)
             return {}
 
+        shard = lane.guarantees.shard_of_item(items[0]) if lane.guarantees.shard_of_item else lane.shard
         is_in_doubt = False
         while not self.stopping.is_set():
             started_at = asyncio.get_running_loop().time()
-            completion = await producer.process.call(SEND, lane.name, send(), value=" ".join(items), shard=lane.shard)
+            completion = await producer.process.call(SEND, lane.name, send(), value=" ".join(items), shard=shard)
             if completion.type == "ok":
                 lane.note_accepted(items)
             if completion.type != "fail":  # a failure says nothing about earlier attempts

@@ -47,8 +47,6 @@ DEFAULT_JOBS_PER_S = 4.0
 BURST_MAX = 10
 """The option of Linux's prctl(2) that sends this process a signal when its parent exits."""
 CONTENDERS = 8
-DATABASE_SHARD = 0
-"""The shard under which enqueues are recorded. Outages are measured per shard, and here the database counts as one."""
 DRAIN_POLL_S = 0.5
 QUIET_S = 8.0
 """How long the queues must stay empty. If a blocking pop cannot deliver its element, the node puts the element back
@@ -112,7 +110,7 @@ def produce(library: Library, queue: str, journal: Journal, random: Random) -> N
             job_id = next(job_ids)
             with (
                 suppress(RedisError, OperationalError),  # recorded as an unknown outcome
-                journal.operation("enqueue", queue, value=job_id, shard=DATABASE_SHARD),
+                journal.operation("enqueue", queue, value=job_id),
             ):
                 library.enqueue(queue, job_id)
         time.sleep(burst / jobs_per_s)

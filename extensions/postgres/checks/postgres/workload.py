@@ -174,7 +174,6 @@ def _classify_error(error: Exception, code_if_disconnected: Code) -> Code:
 class PostgresWorkload(BankWorkload):
     """Bank transfers against the cluster's `DATABASE_URL`."""
 
-    shard = 1  # outages are measured per shard, and the database counts as one
     abandon_share = 0.03  # the share of transfers whose client gives up before the response
 
     def __init__(self, context: WorkloadContext) -> None:

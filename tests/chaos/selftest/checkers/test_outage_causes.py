@@ -19,7 +19,8 @@ from tests.chaos.base.report.reports import ReportReader
 NODES = ["n1", "n2", "n3", "n4", "n5"]
 THREE = {"1": ["n1", "n2", "n3"], "2": ["n1", "n4", "n5"]}
 FIVE = {"1": NODES, "2": NODES}
-UNDO = {"kill": "restart", "down": "restart", "pause": "resume", "disk-full": "make-room", "slow-disk": "speed-up"}
+UNDO = {"kill": "restart", "down": "restart", "pause": "resume", "disk-full": "make-room"}
+UNDO |= dict.fromkeys(("slow-disk", "latency"), "speed-up")
 
 
 def ns(seconds):
@@ -53,6 +54,10 @@ def won(node, at_s, term, cause):
     return Event(0, ns(19), CLUSTER, "ok", "campaign", node=node, shard=1, term=term, value=cause, occurred_ns=ns(at_s))
 
 
+def starved(start_s, end_s, node=None):
+    return Event(0, ns(19), CLUSTER, "info", "starved", node=node, occurred_ns=ns(start_s), until_ns=ns(end_s))
+
+
 def history(requests, faults=(), events=(), replicas=THREE, **options):
     """Return 20 s in which n1 leads both shards at first."""
     cluster = {"nodes": NODES, "shards": 2, "replicas": replicas, "election_timeout_s": 1.0}
@@ -79,7 +84,9 @@ def test_two_kills_cost_one_shard_its_majority_and_the_other_an_election():
 
 def test_with_five_replicas_the_same_kills_cause_only_an_election():
     requests, events = [wait(2, 2.3), wait(2, 2.4, shard=2)], [led("n3", 2.2, 2), led("n4", 2.3, 2, shard=2)]
-    assert causes(requests, fault("kill", "n1 n2", 2, 10), events, FIVE) == [("election", [1, 2], ["n1"])]
+    outages = explain_outages(history(requests, fault("kill", "n1 n2", 2, 10), events, FIVE))
+    assert [(one.shards, one.duration_s) for one in outages] == [([1], 0.3), ([2], 0.4)]
+    assert outage_lines(outages) == ["at 2.0 s, shards 1 and 2 had no leader for up to 400 ms, because n1 was down"]
 
 
 @pytest.mark.parametrize(
@@ -97,7 +104,16 @@ def test_with_five_replicas_the_same_kills_cause_only_an_election():
         (fault("kill", "n2", 2, 9), [], "unexplained", []),
         (fault("kill", "n4 n5", 2, 9), [], "unexplained", []),
         (cut("n1 n2", 2, 9), [], "unexplained", []),
-        (fault("slow-disk", "n1", 2, 9), [], "unexplained", []),
+        (fault("slow-disk", "n1", 2, 9, delay_ms=700), [], "slow-disk", ["n1"]),
+        (fault("latency", "n2 n3", 2, 9, delay_ms=700), [], "slow-link", ["n2", "n3"]),
+        ([*fault("kill", "n3", 1, 9), *fault("latency", "n2", 2, 9, delay_ms=700)], [], "slow-link", ["n2"]),
+        (fault("slow-disk", "n2", 2, 9, delay_ms=700), [], "unexplained", []),
+        (fault("slow-disk", "n1", 2, 9, delay_ms=20), [], "unexplained", []),
+        (fault("slow-disk", "n1", 2, 9, delay_ms=700), [won("n2", 4, 2, "pre-vote")], "slow-disk", ["n1"]),
+        ([], [starved(2.5, 3.7, "n1")], "overload", ["n1"]),
+        ([], [starved(2, 4), won("n2", 4, 2, "pre-vote")], "overload", []),
+        ([], [starved(1, 2.5), starved(4.1, 9, "n1")], "unexplained", []),
+        (fault("kill", "n1", 2, 9), [starved(0, 9), led("n2", 4, 2)], "election", ["n1"]),
         (fault("kill", "n1 n2", 0.5, 1.9), [led("n3", 1.95, 2)], "unexplained", []),
     ],
     ids=[
@@ -113,7 +129,16 @@ def test_with_five_replicas_the_same_kills_cause_only_an_election():
         "a follower is down",
         "other nodes are down",
         "the leader keeps a majority on the smaller side",
-        "a delay is no cause",
+        "the leader has a slow disk",
+        "a majority has slow links",
+        "the only follower that is left has slow links",
+        "one follower has a slow disk",
+        "the delay is too small",
+        "a slow leader is replaced",
+        "a node is starved",
+        "a leader is replaced on a busy host",
+        "the host was busy mostly at other times",
+        "a kill on a busy host",
         "the majority had returned",
     ],
 )
@@ -135,6 +160,18 @@ def test_a_short_election_does_not_explain_a_long_stall():
     assert outage.cause == "unexplained" and "only 500 ms of that is explained, when n1 was down" in outage.description
 
 
+def test_an_election_explains_no_stall_after_the_shard_has_answered_again():
+    found = causes([wait(2, 3.5), wait(4, 4.8)], fault("kill", "n1", 2, 15), [led("n2", 5, 2)])
+    assert found == [("election", [1], ["n1"]), ("unexplained", [1], [])]
+
+
+def test_an_election_lasts_until_its_campaign_is_won():
+    campaign = won("n2", 2.1, 2, "pre-vote")
+    campaign.until_ns = ns(4.4)
+    (outage,) = explain_outages(history([wait(2, 4.5)], fault("kill", "n1", 2, 15), [campaign]))
+    assert outage.description == "shard 1 had no leader for 2.5 s, because n1 was down; n2 was elected"
+
+
 def test_an_election_explains_only_as_long_as_one_may_take():
     assert causes([wait(2, 17)], fault("kill", "n1", 2, 18), [led("n2", 17, 2)]) == [("unexplained", [1], [])]
 
@@ -151,7 +188,7 @@ def test_a_wait_after_the_election_is_not_passed_off_as_a_part_of_it(elected_s, 
     assert outage.description == f"shard 1 had {text}"
 
 
-@pytest.mark.parametrize(("end_s", "expected"), [(2.8, ("election", [1], ["n1"])), (4.5, ("unexplained", [], []))])
+@pytest.mark.parametrize(("end_s", "expected"), [(2.8, ("election", [], ["n1"])), (4.5, ("unexplained", [], []))])
 def test_a_request_without_a_shard_is_explained_only_if_it_ends_with_the_election(end_s, expected):
     events = [led("n2", 2.5, 2), led("n4", 1, 2, shard=2)]
     assert causes([wait(2, end_s, shard=None)], fault("kill", "n1", 2, 18), events) == [expected]
@@ -195,7 +232,7 @@ def test_unexplained_outages_do_not_hide_those_of_faults():
     outages = explain_outages(history(requests, fault("kill", "n1", 2, 3), [led("n2", 2.2, 2)]))
     assert outage_lines(outages, 3) == [
         "at 2.0 s, shard 1 had no leader for 300 ms, because n1 was down; n2 was elected",
-        "at 17.5 s, requests to shard 1 got no answer for 2.0 s; no fault explains it",
+        "at 17.5 s, shard 1 answered nothing for 2.0 s; no fault explains it",
         "4 more outages of up to 1.0 s: 4 unexplained",
     ]
 
@@ -239,5 +276,5 @@ def test_the_advice_does_not_ask_for_what_the_run_had(kind, advises_kills, tmp_p
 
 
 def test_many_consecutive_shards_are_named_as_a_range():
-    (outage,) = explain_outages(history([wait(2, 4, shard=shard) for shard in range(1, 13)]))
-    assert "shards 1 to 12 " in outage.description
+    (line,) = outage_lines(explain_outages(history([wait(2, 4, shard=shard) for shard in range(1, 13)])))
+    assert "shards 1 to 12 answered nothing for 2.0 s" in line

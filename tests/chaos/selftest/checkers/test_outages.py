@@ -1,9 +1,11 @@
 """The longest outage is measured once, and the terminal, `--json` and both reports show that figure."""
 
 import pytest
+from msgspec import structs
 
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
-from tenfold.chaos.selftest.checkers.outages import find_outages, find_stalls
+from tenfold.chaos.selftest.checkers.outage_causes import explain_outages
+from tenfold.chaos.selftest.checkers.outages import find_outages, measure_silences
 from tenfold.chaos.selftest.history import PROCESSES_PER_WORKER, Event, History, Operation, make_header
 from tenfold.chaos.selftest.report.experiment_page import write_experiment_report
 from tenfold.chaos.selftest.report.summary import format_summary, write_report
@@ -28,7 +30,9 @@ def history_with_a_kill(calls):
     [
         ([(0, 90), (99, 101), (102, 1800), (103, 1700)], 1598),  # an answer on its way does not end it
         ([(0, 90), (110, 120, "fail"), (111, 130, "info"), (112, 900)], 790),  # an error is no answer
-        ([(110, 120, "fail")], 9890),  # the shard never came back
+        ([(110, 120, "fail"), (900, 9000, "info")], 8890),  # the shard never came back
+        ([(110, 5000), (150, 160), (4000, 4010)], 50),  # a request that a later one has overtaken is only slow
+        ([(110, 3000, "info"), (150, 160), (3900, 3910)], 50),  # even if it fails
         ([(0, 90), (5000, 5001)], 0),  # time without a request is no outage
         ([(110, 400, "info"), (5000, 5001)], 290),  # nor is that after a failed request
         ([(110, 400, "info"), (1300, 5001)], 4891),  # unless the client tries again
@@ -95,7 +99,7 @@ def test_a_request_that_meets_a_fault_of_its_own_process_is_no_outage(fault, tar
     history.operations[0].process, history.operations[0].workload = 2 * PROCESSES_PER_WORKER + 1, workload
     steps = [(1000, "invoke"), (until_ms, "ok")]
     history.faults += [Event(0, at * MS, "nemesis", type, fault, node=target, workload="lock") for at, type in steps]
-    assert max((stall.length_ns for stall in find_stalls(history)), default=0) == longest_ms * MS
+    assert max((one.length_ns for one in measure_silences(history)[""]), default=0) == longest_ms * MS
 
 
 def test_both_reports_say_what_a_fault_means(tmp_path):
@@ -107,24 +111,17 @@ def test_both_reports_say_what_a_fault_means(tmp_path):
         assert "The node was killed with SIGKILL." in (tmp_path / name).read_text()
 
 
-@pytest.mark.parametrize(("idle_ms", "longest_ms"), [(90, 0), (4000, 3990)])
-def test_an_abandoned_request_starts_no_outage_while_the_clients_rest(idle_ms, longest_ms):
-    history = history_with_a_kill([(10, 11, "info"), (5000, 5001)])
-    history.cluster_events = [Event(0, 4500 * MS, "cluster", "info", "faults_while_idle", occurred_ns=idle_ms * MS)]
-    assert round(find_outages(history)[0].longest_s * 1000) == longest_ms
+@pytest.mark.parametrize(("other", "longest_ms"), [({}, 0), ({"shard": 2}, 3000), ({"f": "lapse"}, 3000)])
+def test_an_answer_to_any_client_of_the_shard_ends_an_outage(other, longest_ms):
+    history = history_with_a_kill([(2000, 5000), (2100, 2110)])
+    history.operations[1] = structs.replace(history.operations[1], workload="lock", **other)
+    assert 1000 * max((one.duration_s for one in explain_outages(history)), default=0) == longest_ms
 
 
-@pytest.mark.parametrize(("others", "longest_ms"), [("ok", 100), ("info", 4990)])
-def test_a_request_that_lasts_into_a_rest_is_an_outage_only_if_no_other_was_answered(others, longest_ms):
-    history = history_with_a_kill([(10, 5000), *((start, start + 100, others) for start in range(50, 3900, 100))])
-    history.cluster_events = [Event(0, 4500 * MS, "cluster", "info", "faults_while_idle", occurred_ns=4000 * MS)]
-    assert round(find_outages(history)[0].longest_s * 1000) == longest_ms
-
-
-def test_the_page_also_ends_an_outage_when_the_clients_rest(tmp_path):
-    history = history_with_a_kill([(10, 11, "info"), (5000, 5001)])
-    history.cluster_events = [Event(0, 4500 * MS, "cluster", "info", "faults_while_idle", occurred_ns=800 * MS)]
-    write_experiment_report(tmp_path / "report.html", history, check_history(history, tmp_path), ClusterTimeline())
-    page = (tmp_path / "report.html").read_text()
-    assert "Longest outage</dt><dd>790 ms" in page
-    assert ">5.0 s</td>" not in page  # This is the time until the next answer, which came after the rest.
+@pytest.mark.parametrize("protocol", [None, "redis"])
+def test_an_answer_to_the_canary_ends_an_outage(protocol):
+    history = history_with_a_kill([(2000, 5000)])
+    history.cluster_events = [
+        Event(0, 2110 * MS, "cluster", "ok", "canary", shard=1, occurred_ns=2100 * MS, protocol=protocol)
+    ]
+    assert not explain_outages(history)

@@ -4,10 +4,9 @@ import io
 
 import msgspec
 
+from tenfold.chaos.base.outage import headline_outages
 from tenfold.chaos.base.report.page import Page, render
-from tenfold.chaos.selftest.checkers.leaders import Interval
 from tenfold.chaos.selftest.checkers.outage_causes import explain_outages
-from tenfold.chaos.selftest.checkers.outage_evidence import OutageEvidence
 from tenfold.chaos.selftest.checkers.timeline import LockWait, WaitOutcome
 from tenfold.chaos.selftest.checkers.zones import ZONE_WRITE, measure_zones
 from tenfold.chaos.selftest.history import CLUSTER, NEMESIS, Recorder, make_header, parse_history
@@ -100,14 +99,4 @@ def test_the_wait_of_a_cut_off_zone_is_an_outage_of_its_own_clients_only():
     (outage,) = explain_outages(history, str)
     assert (outage.cause, outage.duration_s, outage.nodes) == ("clients-cut-off", 3, ["n2", "n3"])
     assert outage.description.startswith("in zone a, clients could not reach shard 1")
-
-
-def test_a_cut_off_zone_explains_only_a_wait_until_its_end_while_the_shard_served_others():
-    def causes(wait_end_s, *canary):
-        evidence = OutageEvidence(history_of(cut_a(5, 10), canary))
-        obstacles = evidence.obstacles(1, Interval(5 * SECOND_NS, round(wait_end_s * SECOND_NS)))
-        return {(obstacle.cause, *obstacle.states) for obstacle in obstacles}
-
-    answer = 7, CLUSTER, "ok", "canary", {"shard": 1}
-    assert causes(10.2, answer) == {("clients-cut-off", "n2", "n3")}
-    assert causes(8, answer) == causes(10.2) == set()
+    assert outage.zone == "a" and not headline_outages([outage])

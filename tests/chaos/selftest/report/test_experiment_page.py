@@ -5,11 +5,11 @@ import re
 import pytest
 
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
-from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_fault_periods
-from tenfold.chaos.selftest.checkers.outages import find_fault_outages
+from tenfold.chaos.selftest.checkers.fault_periods import find_fault_periods
+from tenfold.chaos.selftest.checkers.outages import find_outages
 from tenfold.chaos.selftest.checkers.register import check_registers
 from tenfold.chaos.selftest.checkers.result import Witness
-from tenfold.chaos.selftest.history import History, Operation, make_header
+from tenfold.chaos.selftest.history import Event, History, Operation, make_header
 from tenfold.chaos.selftest.report.experiment_page import write_experiment_report
 from tenfold.chaos.selftest.report.operation_series import POINTS_MAX, client_series
 from tenfold.chaos.selftest.report.summary import write_report
@@ -125,22 +125,26 @@ def test_a_fault_lasts_until_it_is_undone():
         ([request(0, 1), request(1, 4.5)], 3.5),
         ([request(0, 1), request(1, 2, "fail"), request(2, 3, "info"), request(3, 4)], 3),
         ([request(0, 1), request(2.75, 3)], 0.25),
-        ([request(0, 1), request(1, 2.5, "fail")], 9),
+        ([request(0, 1), request(1, 2.5, "fail"), request(3, 10, "fail")], 9),
         ([request(1.5, 2.5), request(2.5, 3.5), request(3.5, 9)], 1),
     ],
     ids=["a slow request", "failures are no answers", "idle time", "never recovered", "a later wait"],
 )
 def test_the_outage_of_any_fault_is_the_longest_wait_around_it(requests, outage_s):
-    pause = FaultPeriod("pause", "n1", "", 2 * SECOND, 3 * SECOND)
     requests = sorted([*requests, request(2, 2.125, shard=2)], key=lambda operation: operation.done_ns)
-    (outage,) = find_fault_outages(requests, [pause], 10 * SECOND)
+    (outage,) = outages_around(requests, (2, 3))
     assert outage.seconds_by_part == {"shard 1": outage_s, "shard 2": 0.125}
 
 
 def test_a_fault_is_not_blamed_for_the_outage_of_the_next_one():
-    faults = [FaultPeriod("drain", "n1", "", 0, SECOND), FaultPeriod("kill", "n2", "", 5 * SECOND // 4, 2 * SECOND)]
-    outages = find_fault_outages([request(0.75, 4)], faults, 10 * SECOND)
+    outages = outages_around([request(0.75, 4)], (0, 1), (1.25, 2))
     assert [outage.longest_s for outage in outages] == [0.5, 3.25]
+
+
+def outages_around(requests, *drains_s):
+    steps = (step for times_s in drains_s for step in zip(times_s, ("invoke", "ok"), strict=True))
+    faults = [Event(0, round(time_s * SECOND), "nemesis", phase, "drain", node="n1") for time_s, phase in steps]
+    return find_outages(History(make_header(1, {}, {}), requests, faults, 10 * SECOND))
 
 
 def series_of(requests, duration_s, faults=()):

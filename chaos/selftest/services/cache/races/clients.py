@@ -45,8 +45,10 @@ from tenfold.chaos.selftest.workloads.generic.redis_pool import redis_pool
 from tenfold.chaos.selftest.workloads.generic.register import keys_in_shard
 from tenfold.client.cache import NodeStats
 from tenfold.client.cache.connection import Connection, RedisCommand, RedisReply
+from tenfold.client.cache.settings import durable_key_prefix
 from tenfold.client.client import Client
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.ring.ring import shard_of
 
 KEYS_PER_LANE = 6
 VALUE_BYTES = 400
@@ -152,6 +154,7 @@ class _Lane:
         self._keys = list(islice(self._new_keys, KEYS_PER_LANE))
         self._values = (f"v{number}" for number in count(1))
         deadline_s = SIMULATED_DEADLINE_S if context.processes is None else DEADLINE_S
+        shard = shard or shard_of(durable_key_prefix(database.number), context.shards)
         self._first = _Caller(owner, slot.client, database, shard, deadline_s)
         self._second = _Caller(owner, slot.client, database, shard, deadline_s)
         self._reader = _Caller(owner, slot.client, database, shard, deadline_s)
@@ -245,9 +248,7 @@ class _Lane:
 class _Caller:
     """One client of the history, with a connection of its own."""
 
-    def __init__(
-        self, owner: BaseWorkload, client: Client, database: Database, shard: int | None, deadline_s: float
-    ) -> None:
+    def __init__(self, owner: BaseWorkload, client: Client, database: Database, shard: int, deadline_s: float) -> None:
         self.is_native = False
         """Whether it replaces each Redis operation with the native one."""
         self.uses_transaction = False
