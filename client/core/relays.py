@@ -66,22 +66,22 @@ class RelayedChannel:
 class Relays:
     """Finds and checks the relays of one client.
 
-    `members` returns the nodes of the cluster, and `connect` the direct connection to one of them. `on_found` is called
-    with a node that has got a relay.
+    `members` returns the nodes of the cluster, and `connect` the direct connection to one of them. `on_reached` is called
+    with a suspected node that has answered a probe, directly or through a relay.
     """
 
     def __init__(
         self,
         members: Callable[[], Iterable[str]],
         connect: Callable[[str], Channel],
-        on_found: Callable[[str], None],
+        on_reached: Callable[[str], None],
         tasks: Tasks,
     ) -> None:
         self.in_use: dict[str, str] = {}
         """The relay of each node that is not called directly."""
         self._members = members
         self._connect = connect
-        self._on_found = on_found
+        self._on_reached = on_reached
         self._tasks = tasks
         self._is_closed = False
         self._checks: dict[str, asyncio.Task[None]] = {}  # the latest of each node
@@ -103,6 +103,7 @@ class Relays:
         """Keep a working relay in `in_use` until `node` answers directly, or no relay reaches it."""
         if await self._probe(node, node, FIRST_PROBE_S):
             self._failed_searches.pop(node, None)
+            self._on_reached(node)  # The call may have timed out because this process was paused.
             return
         direct_answers = 0
         try:
@@ -111,7 +112,7 @@ class Relays:
                 self.in_use[node] = relay
                 if is_first:
                     self._failed_searches.pop(node, None)
-                    self._on_found(node)
+                    self._on_reached(node)
                 await asyncio.sleep(RECHECK_S)
                 direct_answers = direct_answers + 1 if await self._probe(node, node) else 0
                 if direct_answers == DIRECT_ANSWERS_MIN:

@@ -8,8 +8,9 @@ The leader is a guess. It starts as the first candidate, follows the hints in No
 next replica after a failure. The map may lag behind the shard's Raft group, so a hint is followed to any member. A hint
 that names a node outside the shard also triggers a fetch of the map.
 
-A node that has just failed is avoided for a while. Otherwise the hints of followers that have not yet noticed the
-failure would lead straight back to it. If another node can still reach it, calls go through that one (see relays.py).
+A node that has just failed is avoided for a while, or until it answers a probe. Otherwise the hints of followers that
+have not yet noticed the failure would lead straight back to it. If another node can still reach it, calls go through
+that one (see relays.py). A node that fails, or that the map marks as silent, stops being the guess for all its shards.
 """
 
 import asyncio
@@ -169,6 +170,8 @@ class Router:
             was_initial_guess = leader == old.candidates[shard][0]
             if was_removed or was_initial_guess:
                 self.leaders[shard] = new.candidates[shard][0]
+        for node in sorted(new.silent_nodes - old.silent_nodes):
+            self._guess_other_leaders(node)
         self._avoid_until = {node: until for node, until in self._avoid_until.items() if node in new.addresses}
         for node, address in old.addresses.items():
             if new.addresses.get(node) != address:
@@ -323,7 +326,7 @@ class Router:
         if error.code in (Code.UNAVAILABLE, Code.UNREACHABLE):
             # A call that began before the relay was found may still time out.
             is_hanging = isinstance(failure, TimeoutError) and node not in self.relays.in_use
-            self._mark_avoided(node, AVOID_HANGING_S if is_hanging else AVOID_BROKEN_S)
+            self.avoid(node, AVOID_HANGING_S if is_hanging else AVOID_BROKEN_S)
             self.relays.suspect(node)
             self.observations.note_no_answer(node, error)
         return error, maybe_applied
@@ -338,6 +341,9 @@ class Router:
         Use this for a node that is known to hang, so that requests to those shards need not each time out first.
         """
         self._mark_avoided(node, seconds)
+        self._guess_other_leaders(node)
+
+    def _guess_other_leaders(self, node: str) -> None:
         for shard, leader in enumerate(self.leaders):
             if leader == node:
                 self.note_not_leader(shard, node, hint="")

@@ -129,6 +129,19 @@ async def test_a_node_that_is_known_to_hang_costs_no_timeout(cluster, client):
         await client.kv.put("k", b"w")
 
 
+async def test_a_node_that_hangs_costs_one_timeout_however_many_shards_it_led():
+    cluster = FakeCluster(shards=2)
+    cluster.leaders |= {1: "n1", 2: "n1"}
+    async with cluster.client() as client:
+        for shard in (1, 2):
+            await client.kv.put(cluster.key_in(shard), b"v")
+        cluster.faults = lambda node, request: Fault.HANG if node == "n1" else Fault.NONE
+        cluster.leaders |= {1: "n2", 2: "n3"}
+        await client.kv.put(cluster.key_in(1), b"w")
+        await advance_time(5)
+        await client.kv.put(cluster.key_in(2), b"w", deadline_s=0.1)
+
+
 async def test_the_principal_is_sent_with_every_call():
     cluster = FakeCluster(shards=1)
     async with cluster.client(principal="ann") as client:
