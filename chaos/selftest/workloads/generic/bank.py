@@ -98,8 +98,6 @@ class BankWorkload(BaseWorkload):
     per slot, with that slot's client.
     """
 
-    shard: int | None = None
-    """The shard of all transfers, if there is only one. Outages are measured only then."""
     abandon_share = ABANDON_SHARE
     """The share of transfers whose caller gives up early. A subclass may override it."""
 
@@ -157,7 +155,7 @@ class BankWorkload(BaseWorkload):
             value = _format_transfer(name, amounts)
             while True:
                 attempt = self._attempt_transfer(bank, plan, rng, token)
-                completion = await process.call("transfer", KEY, attempt, value=value, shard=self.shard)
+                completion = await process.call("transfer", KEY, attempt, value=value)
                 if not token or self.stopping.is_set():
                     break
                 is_outcome_known = completion.type != "info"

@@ -142,7 +142,7 @@ class Lane:
 
     def __init__(self, name: str, shard: int) -> None:
         self.name = name
-        self.shard = shard
+        self.shard: int | None = shard
         self.guarantees = LaneGuarantees()
         self.outstanding: set[str] = set()  # accepted, and not in `acknowledged`
         self.acknowledged: set[str] = set()  # an acknowledgement was sent, whatever its outcome

@@ -36,6 +36,7 @@ class KinesisWorkload(DeliveryWorkload):
         self._channel = KinesisChannel(context.processes.variables, shard_count=OPTIONS.producers)
         one_lane = context._replace(shards=1, rate_per_s=context.processes.intensity * CALLS_PER_S)
         super().__init__(one_lane, lambda client: self._channel, OPTIONS)
+        self._lanes[0].shard = None  # Its requests may go to any shard.
 
     async def close(self) -> None:
         self._channel.close()
