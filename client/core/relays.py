@@ -66,8 +66,8 @@ class RelayedChannel:
 class Relays:
     """Finds and checks the relays of one client.
 
-    `members` returns the nodes of the cluster, and `connect` the direct connection to one of them. `on_reached` is called
-    with a suspected node that has answered a probe, directly or through a relay.
+    `members` returns the nodes of the cluster, and `connect` the direct connection to one of them. `on_reached` is
+    called with a suspected node that has answered a probe, directly or through a relay.
     """
 
     def __init__(
