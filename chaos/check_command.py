@@ -9,8 +9,6 @@ from pathlib import Path
 
 from tenfold.chaos.base.report.clock import counting_from
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
-from tenfold.chaos.base.report.markup import element, section
-from tenfold.chaos.base.report.page import Page
 from tenfold.chaos.designs.models.check import Limits, ModelCheck
 from tenfold.chaos.designs.models.file_check import check_file
 from tenfold.chaos.designs.models.file_report import FileReport
@@ -19,7 +17,10 @@ from tenfold.chaos.designs.models.loading import BUILT_IN, find_model
 from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.groups import GROUPS, check_groups
 from tenfold.chaos.selftest.history import History, HistoryError
-from tenfold.chaos.selftest.report.experiment_page import verdict_heading, write_experiment_report
+from tenfold.chaos.selftest.report.experiment_page import (
+    build_report,
+    build_workload_report,
+)
 from tenfold.chaos.selftest.verdict import EXIT_CODES, check_history, workload_names
 from tenfold.chaos.selftest.workloads.registry import is_workload_file
 from tenfold.chaos.watch.verdict import check_watch
@@ -62,19 +63,11 @@ def check_experiment(history: History, path: Path, model: str | None, page: Path
     if page is not None:
         with counting_from(check.zero_s):
             if is_of_file:
-                _write_workload_page(page, history, check)
+                subject = f"Workload {', '.join(workload_names(history.header))} · seed {history.header.seed}"
+                build_workload_report(subject, history, check).write_page(page)
             else:
-                write_experiment_report(page, history, check, ClusterTimeline())
+                build_report(history, check, ClusterTimeline()).write_page(page)
     return check
-
-
-def _write_workload_page(path: Path, history: History, check: CheckResult) -> None:
-    """Draw the history of a workload file. It may come from the simulator, so the report of a real run does not fit."""
-    page = Page(history.end_ns / 1e9, [])
-    subject = f"Workload {', '.join(workload_names(history.header))} · seed {history.header.seed}"
-    heading = verdict_heading(subject, check, list(check.witnesses()), [("Operations", f"{check.result.operations:,}")])
-    findings = section("Findings", "", element("ul", [element("li", line) for line in check.violations]))
-    page.write(path, heading, [*check.page_sections(page), findings if check.violations else None])
 
 
 def check_other_program(

@@ -15,13 +15,11 @@ from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from typing import TextIO
 
-from tenfold.chaos.base.report.page import HTML_REPORT
 from tenfold.chaos.base.run_directory import create_run_directory
 from tenfold.chaos.run_command.run import print_verdict
 from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.history import read_history
-from tenfold.chaos.selftest.report import summary
-from tenfold.chaos.selftest.report.experiment_page import write_experiment_report
+from tenfold.chaos.selftest.report.experiment_page import REPORT, write_reports
 from tenfold.chaos.watch.display import Display, JsonLines, choose_display
 from tenfold.chaos.watch.lane import wait_for
 from tenfold.chaos.watch.verdict import check_watch
@@ -33,7 +31,6 @@ from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.open_files import raise_open_file_limit
 
 HISTORY = "history.jsonl"
-REPORT = "report.md"
 INVITATION = "Break the cluster in another terminal, as with `tenfold kill leader`."
 STDIN_BYTES = 4096
 
@@ -158,6 +155,5 @@ async def _remove_data(watcher: Watcher) -> None:
 def _check_and_report(results: Path, watcher: Watcher) -> CheckResult:
     history = read_history(results / HISTORY)
     check = check_watch(history, results / HISTORY)
-    summary.write_report(results / REPORT, history, check, note)
-    write_experiment_report(results / HTML_REPORT, history, check, watcher.observer.timeline)
+    write_reports(results, history, check, watcher.observer.timeline, note)
     return check

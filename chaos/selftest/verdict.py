@@ -35,6 +35,7 @@ from tenfold.chaos.selftest.checkers.node_exceptions import NODES_CLEAN
 from tenfold.chaos.selftest.checkers.occasions import with_advice_on_timeline, with_advice_on_victims
 from tenfold.chaos.selftest.checkers.outage_causes import explain_outages
 from tenfold.chaos.selftest.checkers.outages import LONG_OUTAGE_MS, find_outages
+from tenfold.chaos.selftest.checkers.overload import measure_overload
 from tenfold.chaos.selftest.checkers.result import (
     CheckResult,
     Progress,
@@ -122,6 +123,7 @@ def check_history(history: History, path: Path) -> CheckResult:
         settings=describe_settings(history.header),
         zones=measure_zones(history, getattr(check.workloads.get(LOCK_WORKLOAD), "lock_waits", ())),
         faults=find_reported_faults(history),
+        overloaded_share=measure_overload(history),
         disturbances=Disturbances(history),
         guarantees=withdraw_overlapping(with_advice_on_timeline(check.guarantees, history)),
     )
@@ -360,10 +362,9 @@ def _combine_checks(checks: Mapping[str, CheckResult]) -> CheckResult:
             line if line in (NO_FAULT, QUICK_RUN) else f"{name}: {line}" for line in check.low_confidence_reasons
         ]
 
-    def sections(directory: Path, progress: Progress) -> Iterator[str]:
-        for name, check in checks_by_shown_name.items():
-            yield from ["", f"# {name}: {check.result.verdict}", "", f"The promise that was checked: {check.promise}."]
-            yield from check.sections(directory, progress)
+    def write_plots(directory: Path, progress: Progress) -> None:
+        for check in checks.values():
+            check.write_plots(directory, progress)
 
     def witnesses() -> Iterator[Witness]:
         for name, check in checks_by_shown_name.items():
@@ -379,8 +380,8 @@ def _combine_checks(checks: Mapping[str, CheckResult]) -> CheckResult:
         violations=violations,
         undecided=undecided,
         low_confidence_reasons=list(dict.fromkeys(low_confidence_reasons)),
-        sections=sections,
-        page_sections=lambda page: [part for check in checks.values() for part in check.page_sections(page)],
+        write_plots=write_plots,
+        sections=lambda page: [check.sections(page) for check in checks.values()],
         witnesses=witnesses,
         lost_writes=[write for check in checks.values() for write in check.lost_writes],
         guarantees=list(assessments_by_name.values()),

@@ -7,15 +7,26 @@ from typing import Literal
 from urllib.parse import quote
 
 from tenfold.chaos.base.comparison import Change, Rating
-from tenfold.chaos.base.report.markup import Block, Content, badge, element, format_count, section, shorten, table
+from tenfold.chaos.base.report.document import Document
+from tenfold.chaos.base.report.markup import (
+    Block,
+    Content,
+    badge,
+    element,
+    format_count,
+    off_screen,
+    one_line,
+    page_only,
+    section,
+    shorten,
+    table,
+)
 from tenfold.chaos.base.report.page import BANDS_MAX, HTML_REPORT, Heading, LineChart, Page, Series
 from tenfold.chaos.base.verdicts import Verdict
-from tenfold.chaos.selftest.checkers.result import markdown_table, markdown_text, one_line
-from tenfold.chaos.selftest.report.zones import zone_tables, zones_markdown
+from tenfold.chaos.selftest.report.zones import zones_section
 from tenfold.chaos.variants.figures import OUTAGE, Figure
 from tenfold.chaos.variants.results import Cell, Results, Variant
 from tenfold.chaos.variants.runs import Charts
-from tenfold.client.cli.output import render_table
 
 PAGE = "comparison.html"
 MARKDOWN = "comparison.md"
@@ -101,40 +112,17 @@ def _describing_rows(results: Results) -> list[list[str]]:
     ]
 
 
-def _text_rows(results: Results) -> Iterator[list[str]]:
-    def format_cell(figure: Figure, cell: Cell | None) -> str:
-        return " ".join(filter(None, [*_format_estimate(figure, cell), _remark(cell)])) if cell else NOT_MEASURED
-
-    yield from (list(map(one_line, row)) for row in _describing_rows(results))
-    for figure in results.figures:
-        yield [figure.label, *(format_cell(figure, results.cell(variant, figure)) for variant in results.variants)]
-
-
 def render_text(results: Results, page: Path) -> str:
-    blocks = [
-        one_line(_describe_settings(results)),
-        render_table(_columns(results), list(_text_rows(results))),
-        "\n".join([summarize(results), *_list_notes(results)]),
-        f"verdict: {results.verdict}\ncomparison with charts: {page}",
-    ]
-    return "\n\n".join(blocks)
+    text = _build_report(page.parent, results).to_text()
+    return f"{text}\n\nverdict: {results.verdict}\ncomparison with charts: {page}"
 
 
 def write_markdown(path: Path, results: Results) -> None:
-    paragraphs = [
-        f"# {markdown_text(_title(results))}",
-        markdown_text(_describe_settings(results)),
-        "\n".join(markdown_table(list(map(markdown_text, _columns(results))), _text_rows(results))),
-        *map(markdown_text, [summarize(results), *_list_notes(results), METHOD]),
-    ]
-    for variant in results.variants:
-        if lines := list(zones_markdown(variant.runs[0].zones, _zones_title(variant))):
-            paragraphs.append("\n".join(lines).strip())
-    path.write_text("\n\n".join(paragraphs) + "\n", encoding="utf-8")
+    _build_report(path.parent, results).write_markdown(path)
 
 
-def _zones_title(variant: Variant) -> str:
-    return f"Zones in the first run of {variant.label}"
+def write_page(path: Path, results: Results) -> None:
+    _build_report(path.parent, results).write_page(path)
 
 
 def _title(results: Results) -> str:
@@ -142,8 +130,7 @@ def _title(results: Results) -> str:
     return title[:1].upper() + title[1:]
 
 
-def write_page(path: Path, results: Results) -> None:
-    """Write a page that needs no other file and no network. Only its links lead to the runs' own reports."""
+def _build_report(directory: Path, results: Results) -> Document:
     page = Page(max(variant.runs[0].charts.end_s for variant in results.variants), bands=())
     heading = Heading(
         subject=_describe_settings(results),
@@ -157,13 +144,12 @@ def write_page(path: Path, results: Results) -> None:
             if (estimate := variant.estimate(OUTAGE))
         ],
     )
-    introduction = "The first run of each variant, on the same axes. A shaded band is a fault."
+    introduction = page_only("The first run of each variant, on the same axes. A shaded band is a fault.")
     sections = [
         _figures_section(results),
-        *(
-            section(_zones_title(variant), "", tables)
+        off_screen(
+            zones_section(variant.runs[0].zones, f"Zones in the first run of {variant.label}")
             for variant in results.variants
-            if (tables := zone_tables(variant.runs[0].zones))
         ),
         section("Requests per second", introduction, _stack(page, results, lambda charts: charts.throughput)),
         section(
@@ -171,9 +157,9 @@ def write_page(path: Path, results: Results) -> None:
             introduction,
             _stack(page, results, lambda charts: charts.latency, is_latency=True),
         ),
-        _runs_section(path.parent, results.variants),
+        off_screen(_runs_section(directory, results.variants)),
     ]
-    page.write(path, heading, sections)
+    return Document(heading, sections, page)
 
 
 def _figures_section(results: Results) -> Block:
@@ -184,7 +170,11 @@ def _figures_section(results: Results) -> Block:
         rating = cell.comparison.rating if cell.comparison else None
         tone = {Rating.BETTER: "good", Rating.WORSE: "bad", None: "muted"}[rating]
         remark = badge(_remark(cell), tone) if _remark(cell) else None
-        return [element("strong", value), " ", element("span.muted", spread), " ", remark]
+        return [
+            element("strong", value),
+            element("span.muted", f" {spread}" if spread else ""),
+            remark and [" ", remark],
+        ]
 
     rows: list[Sequence[Content]] = [*_describing_rows(results)]
     for figure in results.figures:

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from tenfold.chaos.base.report.markup import format_duration
 from tenfold.chaos.base.report.plots import NO_PLOT
+from tenfold.chaos.base.report.terminal import render_text
 from tenfold.chaos.base.run_directory import create_run_directory
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.nemesis.faults.outages import PowerCut
@@ -21,7 +22,7 @@ from tenfold.chaos.selftest.checkers.guarantees import GuaranteeResult
 from tenfold.chaos.selftest.checkers.result import CheckResult, describe_writes
 from tenfold.chaos.selftest.experiment.forecast import FINISHING_SCHEDULE, HEALING
 from tenfold.chaos.selftest.history import History, read_history
-from tenfold.chaos.selftest.report.guarantee_table import guarantee_lines
+from tenfold.chaos.selftest.report.guarantee_table import guarantee_table
 from tenfold.chaos.selftest.verdict import CombinedResult
 from tenfold.client.cli.layout import terminal_width, wrap_lines
 from tenfold.client.cli.output import Exit, note
@@ -137,7 +138,7 @@ def summarize_kills(history: History, check: CheckResult) -> str:
     figures = {"other guarantees": f"{held} held; the report lists all", **describe_kills(history, check)}
     reasons = [("reason", reason) for reason in [*check.violations, *check.undecided][:REASONS_SHOWN_MAX]]
     lines = [f"{label:<21}{value}" for label, value in [*figures.items(), *reasons]]
-    return "\n".join([*guarantee_lines(shown), "", *lines])
+    return "\n".join([render_text(guarantee_table(shown)), "", *lines])
 
 
 def describe_kills(history: History, check: CheckResult) -> dict[str, object]:

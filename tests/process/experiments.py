@@ -14,6 +14,6 @@ def run_experiment(out, kind, *options):
     assert result["verdict"] == "ok" and result["history"] == str(out / "history.jsonl")
     assert (out / "report.md").read_text().startswith("# Verdict: ok")
     page = (out / "report.html").read_text()
-    assert "<strong>Passed.</strong>" in page and "<h2>Leaders</h2>" in page
+    assert "<strong>Verdict: ok.</strong>" in page and "<h2>Leaders</h2>" in page
     assert json.loads(tenfold("chaos", "check", out / "history.jsonl", "--json").stdout) == result
     return result, read_history(out / "history.jsonl")

@@ -24,3 +24,13 @@ def counting_from(zero_s: float) -> Iterator[None]:
 def shown_s(time_ns: float) -> float:
     """Return the seconds to show for a time of the run. They are negative before a timeline starts."""
     return time_ns / 1e9 - _zero_s.get()
+
+
+def format_shown(seconds: float, decimals: int = 1) -> str:
+    """Format a time on the report's clock. One that precedes the timeline says so, instead of being negative."""
+    return f"{abs(seconds):.{decimals}f} s" + (" before the timeline" if round(seconds, decimals) < 0 else "")
+
+
+def format_instant(time_ns: float, decimals: int = 1) -> str:
+    """Format a time of the run on the report's clock."""
+    return format_shown(shown_s(time_ns), decimals)

@@ -14,7 +14,16 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 
-from tenfold.chaos.base.report.markup import Block, details, format_count, format_time, omission, section, table
+from tenfold.chaos.base.report.markup import (
+    Block,
+    details,
+    format_count,
+    format_time,
+    omission,
+    page_only,
+    section,
+    table,
+)
 from tenfold.chaos.base.report.page import Lane, LaneChart, LegendEntry, Page, Span
 from tenfold.cluster.ports import Dial
 from tenfold.cluster.telemetry.events import LEADER_ELECTED, Category, Event
@@ -50,13 +59,10 @@ class ClusterTimeline:
         self.origin_s = origin_s
         self.leaderships: defaultdict[int, list[Leadership]] = defaultdict(list)
         self.events: list[Event] = []
+        self.elections = 0
+        """How many leaders were elected during the whole run, even if their events were forgotten."""
         self.on_event: Callable[[Event], None] = lambda event: None
         self._elected_s: dict[tuple[int, int], float] = {}  # by shard and term
-
-    @property
-    def elections(self) -> int:
-        """How many leaders were elected during the run."""
-        return sum(event.name == LEADER_ELECTED for event in self.events)
 
     def add(self, sample: Sample) -> None:
         """Record a sample's leader of each shard, and its events since `origin_s` other than faults."""
@@ -64,6 +70,7 @@ class ClusterTimeline:
         for event in sample.events:
             if event.time_s >= self.origin_s and event.category != Category.FAULT:
                 self.events.append(event)
+                self.elections += event.name == LEADER_ELECTED
                 self.on_event(event)
             if event.name == LEADER_ELECTED:
                 self._elected_s[int(event.fields["shard"]), int(event.fields["term"])] = event.time_s - self.origin_s
@@ -144,13 +151,14 @@ def leaders_section(page: Page, timeline: ClusterTimeline) -> Block | None:
     legend.append(LegendEntry("no leader responded", "bad", dashed=True))
     periods_shown = sum(len(lane.spans) for lane in lanes)
     periods_total = sum(map(len, timeline.leaderships.values()))
-    return section(
+    leaders_chart = section(
         "Leaders",
         "Each row is a shard, and each bar is the node that led it. A shard without a leader serves no requests.",
         page.chart(LaneChart("The leader of each shard over time", lanes, legend)),
         omission(periods_shown, periods_total, "periods"),
         _event_list(timeline),
     )
+    return page_only(leaders_chart)
 
 
 def _event_list(timeline: ClusterTimeline) -> Block | None:

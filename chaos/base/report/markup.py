@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import IntEnum
 
-from tenfold.chaos.base.report.clock import shown_s
+from tenfold.chaos.base.report.clock import format_instant
 from tenfold.cluster.faults.durations import format_duration as format_duration
 from tenfold.cluster.formats.counts import format_count as format_count  # Reports import all their formats from here.
 
@@ -32,6 +32,7 @@ class Element:
     children: Sequence[Block | str]
     attributes: Mapping[str, str] = field(default_factory=dict)
     detail: Detail = Detail.SCREEN
+    is_on_page: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +86,11 @@ def off_screen(*children: Content) -> Block:
 def page_only(*children: Content) -> Block:
     """Return content that makes no sense without charts."""
     return replace(element("", children), detail=Detail.PAGE)
+
+
+def text_only(*children: Content) -> Block:
+    """Return content that a page leaves out, because it has a picture of the same."""
+    return replace(element("", children), is_on_page=False)
 
 
 def section(title: str, introduction: Content, *children: Content) -> Block:
@@ -156,4 +162,4 @@ def shorten(text: str, characters_max: int) -> str:
 
 def format_time(seconds: float) -> str:
     """Format seconds since the start of a run, on the clock of its report."""
-    return f"{shown_s(seconds * 1e9):.2f} s"
+    return format_instant(seconds * 1e9, 2)

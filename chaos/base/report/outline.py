@@ -21,7 +21,7 @@ def outline(content: Content, detail: Detail) -> Iterator[Text | Table]:
         if not is_inline:
             for part in parts:
                 yield from _outline_block(part, detail)
-        elif text := plain_text(parts, detail):
+        elif text := plain_text(parts, detail).strip():
             yield Text("paragraph", text)
 
 

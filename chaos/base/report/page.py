@@ -178,7 +178,7 @@ class Page:
     """Collects the charts of a report and writes the file. All charts share one time axis and the faults' bands."""
 
     def __init__(self, duration_s: float = 0.0, bands: Sequence[Span] = (), *, start_s: float = 0.0) -> None:
-        """The axis runs from `start_s`, which is negative if something precedes a timeline, to `duration_s`."""
+        """The axis runs from `start_s` to `duration_s`, which count from the start of the run."""
         self._start_s = start_s
         self.duration_s = duration_s
         self._bands = bands[:BANDS_MAX]
@@ -240,6 +240,8 @@ def _render_part(part: Block | str) -> str:
     match part:
         case Html(source):
             return source
+        case Element(is_on_page=False):
+            return ""
         case Table():
             return render(_lay_out(part))
         case Element(tag, children, attributes):

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from tenfold.chaos.base.report.clock import shown_s
+from tenfold.chaos.base.report.clock import format_instant
 from tenfold.chaos.base.report.markup import (
     Block,
     Content,
@@ -109,7 +109,7 @@ class Run(NamedTuple):
         return not self.operations or self.operations[0].invoked_ns is not None
 
     def show_moment(self, moment: int) -> str:
-        return f"{shown_s(moment):.3f} s" if self.has_times else f"line {moment}"
+        return format_instant(moment, 3) if self.has_times else f"line {moment}"
 
 
 class _Scene(NamedTuple):

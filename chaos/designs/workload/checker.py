@@ -11,7 +11,10 @@ from pathlib import Path
 
 from msgspec.structs import asdict
 
-from tenfold.chaos.base.report.markup import format_count
+from tenfold.chaos.base.report.markup import (
+    format_count,
+    page_only,
+)
 from tenfold.chaos.designs.models.check import ModelCheck, check_model
 from tenfold.chaos.designs.models.operation import Operation
 from tenfold.chaos.designs.models.page import Run
@@ -117,7 +120,7 @@ def check_and_draw(history: History, path: Path) -> tuple[CheckResult, Run]:
         low_confidence_label="warning",
         ended_early=has_ended_early,
         witnesses=lambda: _with_story(violations, history, run),
-        page_sections=lambda page: workload_sections(page, history, run),
+        sections=lambda page: page_only(workload_sections(page, history, run)),
     )
     return FileCheck(**vars(check), evidence=evidence), run
 

@@ -15,7 +15,7 @@ a fault of any other node does not.
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from tenfold.chaos.base.report.clock import shown_s
+from tenfold.chaos.base.report.clock import format_instant
 from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.nemesis.fault import PROMISED_TIMEOUTS
@@ -144,7 +144,7 @@ def _witness(health: NodeHealth, wait: _Wait) -> Witness:
         request.shard or META_SHARD, wait.length_ns / SECOND_NS, wait.majority, health.promised_ns / SECOND_NS
     )
     faults = dict.fromkeys(period.label for period in health.periods_during(wait.interval))
-    details = [f"from {shown_s(wait.interval.start_ns):.2f} s", f"during {', '.join(faults) or 'no fault'}"]
+    details = [f"from {format_instant(wait.interval.start_ns, 2)}", f"during {', '.join(faults) or 'no fault'}"]
     if request.protocol:
         text = f"over {request.protocol}{f' at {request.node}' if request.node else ''}, {text}"
     if request.error:

@@ -20,7 +20,7 @@ from dataclasses import replace
 
 import msgspec
 
-from tenfold.chaos.base.report.clock import shown_s
+from tenfold.chaos.base.report.clock import format_instant
 from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.nemesis.catalog import has_effect, step_named
 from tenfold.chaos.nemesis.effects import Effect
@@ -114,7 +114,9 @@ def add_cluster_findings(check: CheckResult, history: History, service_of: Calla
 
 
 def _witness(guarantee: Guarantee, event: Event) -> Witness:
-    return Witness(f"{event.note} (seen at {shown_s(event.time):.2f} s)", guarantee=guarantee.name, seen_ns=event.time)
+    return Witness(
+        f"{event.note} (seen at {format_instant(event.time, 2)})", guarantee=guarantee.name, seen_ns=event.time
+    )
 
 
 def _disagreement(event: Event) -> Witness:

@@ -27,7 +27,7 @@ import re
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import NamedTuple
 
-from tenfold.chaos.base.report.clock import shown_s
+from tenfold.chaos.base.report.clock import format_instant
 from tenfold.chaos.base.report.markup import format_count, shorten
 from tenfold.chaos.nemesis.catalog import has_effect, step_named
 from tenfold.chaos.nemesis.effects import Effect
@@ -209,7 +209,7 @@ def _witness(event: Event, raised: Raised, service: str) -> Witness:
     seen_ns = event.occurred_ns or None
     text = raised.describe(event.node or "", event.note)
     if seen_ns is not None:
-        text += f" (first seen at {shown_s(seen_ns):.2f} s)"
+        text += f" (first seen at {format_instant(seen_ns, 2)})"
     return Witness(text, guarantee=NODES_CLEAN.name, service=service, seen_ns=seen_ns)
 
 

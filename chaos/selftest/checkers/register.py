@@ -8,7 +8,7 @@ A counterexample is a small subset of a key's operations that is still not linea
 which every checker reports a violation: one line of text, and the operations that show it.
 """
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from functools import cache
 from itertools import chain
@@ -28,16 +28,12 @@ from tenfold.chaos.selftest.checkers.result import (
     Witness,
     breaking,
     build_result,
-    markdown_table,
-    markdown_text,
-    one_line,
 )
 from tenfold.chaos.selftest.checkers.stability import CAMPAIGN
 from tenfold.chaos.selftest.history import History, HistoryError, Operation, line_of_event
 
 COUNTEREXAMPLES_MAX = 10
 """The report has a counterexample for at most this many keys, because shrinking one is slow."""
-LOST_WRITES_SHOWN_MAX = 50
 DURABLE_CLAIM = "every key is linearizable, and no acknowledged write was lost"
 CACHE_CLAIM = "every key is linearizable, and none was lost without a crash, a pause or a partition"
 
@@ -110,10 +106,6 @@ def check_registers(
             _assess_durability(history, faults, set(durability.unread), witnesses, unanswered),
             _assess_linearizability(history, faults, witnesses, order.undecided),
         ],
-        proofs=chain(
-            _counterexample_sections(counterexamples),
-            _lost_writes_section(list(lost.values())[:LOST_WRITES_SHOWN_MAX]),
-        ),
     )
     return replace(
         check,
@@ -265,20 +257,3 @@ def _to_witness(counterexample: model.KeyFinding) -> Witness:
     others = [operation for operation in proof if operation not in culprits]
     text = f"key {counterexample.key}: {counterexample.reason}"
     return Witness(text, [*others, *culprits], f"Key {counterexample.key} is not linearizable")
-
-
-def _counterexample_sections(counterexamples: Callable[[], list[model.KeyFinding]]) -> Iterator[str]:
-    """Yield a section of the report for each counterexample. They are computed only once iteration begins."""
-    for finding in counterexamples():
-        yield from ["", f"## Key {markdown_text(finding.key)} is not linearizable", ""]
-        yield from [f"{markdown_text(finding.reason)}.", ""]
-        yield "These operations prove the violation. Times count from the start of the run."
-        yield from ["", "```text", *map(one_line, model.timeline(finding)), "```"]
-
-
-def _lost_writes_section(lost: list[model.LostWrite]) -> Iterator[str]:
-    """Yield a section of the report that lists the lost writes, if there are any."""
-    if lost:
-        yield from ["", "## Lost writes", ""]
-        rows = [(write.key, model.describe(write), model.describe(proof)) for write, proof in lost]
-        yield from markdown_table(["key", "acknowledged", "seen afterwards"], rows)

@@ -2,12 +2,11 @@
 
 A checker reads the history of a chaos run, which records every client operation and fault, and decides whether the
 guarantees of one workload held. The summary is the text that the command prints, and the report is the longer document
-that it writes to disk. This module also has the helpers with which checkers write their sections of that report.
+that it writes to disk.
 
 An operation's `type` is `ok` if it took effect, `fail` if it certainly did not, and `info` if its outcome is unknown.
 """
 
-import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -17,8 +16,7 @@ from typing import NamedTuple
 import msgspec
 
 from tenfold.chaos.base.outage import Outage
-from tenfold.chaos.base.report.markup import Block
-from tenfold.chaos.base.report.markup import one_line as one_line
+from tenfold.chaos.base.report.markup import Content
 from tenfold.chaos.base.report.page import Page
 from tenfold.chaos.base.situations import Situation
 from tenfold.chaos.base.verdicts import Verdict
@@ -37,17 +35,8 @@ SERVICE_ERRORS = frozenset(
 )
 """The errors that are no answer to a workload's request: the service was unavailable, or refused a valid request."""
 
-MARKDOWN_SYNTAX = re.compile(r"[\\`*~|]|(?<=\])[(\[:]|(?<!\w)_|^[#>+-]")
-"""The characters that start Markdown markup.
-
-The alternatives are: a character that is special anywhere; the start of a link's target after `]` (brackets alone are
-harmless); an underscore at the start of a word; and the mark of a heading, quote or list at the start of the text.
-"""
-
 Progress = Callable[[str], None]
 """Reports one line of progress to the user."""
-Sections = Callable[[Path, Progress], Iterable[str]]
-"""Returns further lines of the report, as Markdown. It may write plots into the directory that it is given."""
 
 
 class Witness(NamedTuple):
@@ -129,6 +118,17 @@ class Result(msgspec.Struct):
     """Whether the result has low confidence: no faults, too few operations, or too many unknown outcomes."""
 
 
+class EarlierTotals(msgspec.Struct, frozen=True):
+    """What a long watch has dropped from its history. The totals of a report include it."""
+
+    since_ns: int = 0
+    """The history is complete from this time on."""
+    node_faults: dict[str, int] = {}
+    holder_faults: dict[str, int] = {}
+    """Both count by noun."""
+    outages: int = 0
+
+
 @dataclass(frozen=True)
 class CheckResult:
     """Everything that a checker found. Each finding is one line of text."""
@@ -143,10 +143,9 @@ class CheckResult:
     """The questions that the history cannot answer."""
     low_confidence_reasons: Sequence[str] = ()
     low_confidence_label: str = "low confidence"
-    sections: Sections = lambda directory, progress: ()
-    """Returns the checker's own sections of the report. By default there are none."""
-    page_sections: Callable[[Page], Iterable[Block]] = lambda page: ()
-    """The same for the HTML report."""
+    sections: Callable[[Page], Content] = lambda page: ()
+    """Returns the checker's own sections of the report."""
+    write_plots: Callable[[Path, Progress], None] = lambda directory, progress: None
     faults_not_run: Sequence[str] = ()
     """Kinds of faults that were requested and never injected."""
     witnesses: Callable[[], Iterable[Witness]] = lambda: ()
@@ -172,6 +171,9 @@ class CheckResult:
     faults: Sequence[FaultPeriod] = ()
     settings: str = ""
     """The cluster's settings in one line."""
+    overloaded_share: float = 0.0
+    """The share of the run in which the host starved a node or the clients."""
+    earlier: EarlierTotals = field(default_factory=EarlierTotals)
     outages: Sequence[Outage] = ()
     """In the order of their starts."""
     disturbances: Disturbances | None = None
@@ -221,7 +223,6 @@ def build_result(
     violations: Sequence[Witness],
     undecided: Sequence[str],
     linearizable: bool | None = None,
-    proofs: Iterable[str] = (),
     unverified: int = 0,
     guarantees: Sequence[Assessment] = (),
 ) -> CheckResult:
@@ -233,9 +234,6 @@ def build_result(
 
     `violations` and `undecided`, the questions that the history cannot answer, determine the verdict. A history without
     a key or without an acknowledged write is undecided too.
-
-    `proofs` are lines of Markdown for the report. They are iterated only when a report is written, so a generator can
-    defer expensive work.
     """
     operations = history.operations
     unknown = sum(operation.type == "info" for operation in operations)
@@ -262,9 +260,6 @@ def build_result(
         weak=bool(doubts),
     )
 
-    def sections(directory: Path, progress: Progress) -> list[str]:
-        return list(proofs)
-
     return CheckResult(
         result=result,
         promise=promise,
@@ -272,7 +267,6 @@ def build_result(
         violations=texts,
         undecided=undecided,
         low_confidence_reasons=doubts,
-        sections=sections,
         witnesses=lambda: violations,
         guarantees=guarantees,
     )
@@ -306,26 +300,3 @@ def summary_figures(result: Result) -> list[tuple[str, object]]:
         ("faults", result.faults),
         ("seed", result.seed),
     ]
-
-
-def markdown_text(text: str) -> str:
-    """Return Markdown that shows `text` as it is, on one line: never as HTML, a link, code or a new table cell."""
-    escaped = MARKDOWN_SYNTAX.sub(r"\\\g<0>", one_line(text))
-    return escaped.replace("&", "&amp;").replace("<", "&lt;")
-
-
-def markdown_code(text: str) -> str:
-    """Return an inline code span, delimited by more backticks than `text` has in a row."""
-    if "`" not in text:
-        return f"`{one_line(text)}`"
-    delimiter = "`" * (1 + max(map(len, re.findall("`+", text))))
-    return f"{delimiter} {one_line(text)} {delimiter}"
-
-
-def markdown_table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> Iterable[str]:
-    """Yield the lines of a Markdown table."""
-    yield f"| {' | '.join(columns)} |"
-    yield "|" + "---|" * len(columns)
-    for row in rows:
-        cells = [markdown_text(str(cell)) for cell in row]
-        yield f"| {' | '.join(cells)} |"

@@ -15,7 +15,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from enum import StrEnum
 
-from tenfold.chaos.base.report.clock import shown_s
+from tenfold.chaos.base.report.clock import format_instant
 from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
@@ -143,4 +143,6 @@ def _witness(leadership: Event, campaign: Event) -> Witness:
     text = describe_deposition(
         leadership.shard or 0, leadership.term, leadership.node or "", campaign.node or "", Cause(campaign.value or "")
     )
-    return Witness(f"{text} (seen at {shown_s(leadership.time):.2f} s)", guarantee=STABLE.name, seen_ns=leadership.time)
+    return Witness(
+        f"{text} (seen at {format_instant(leadership.time, 2)})", guarantee=STABLE.name, seen_ns=leadership.time
+    )

@@ -20,9 +20,7 @@ from pathlib import Path
 
 import msgspec
 
-from tenfold.chaos.base.report.clock import counting_from
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
-from tenfold.chaos.base.report.page import HTML_REPORT
 from tenfold.chaos.selftest.checkers.result import CheckResult, Progress
 from tenfold.chaos.selftest.experiment.forecast import CHECKING
 from tenfold.chaos.selftest.experiment.options import Options
@@ -30,8 +28,8 @@ from tenfold.chaos.selftest.history import (
     History,
     read_history,
 )
-from tenfold.chaos.selftest.report import summary
-from tenfold.chaos.selftest.report.experiment_page import repeat_command, write_experiment_report
+from tenfold.chaos.selftest.report.experiment_page import REPORT as REPORT
+from tenfold.chaos.selftest.report.experiment_page import repeat_command, write_reports
 from tenfold.chaos.selftest.verdict import check_history, workload_names
 from tenfold.chaos.selftest.workloads.registry import is_workload_file
 from tenfold.chaos.selftest.workloads.requirements import load_model
@@ -43,7 +41,6 @@ from tenfold.cluster.ring.zones import zones_of
 from tenfold.cluster.topology import Topology
 
 HISTORY = "history.jsonl"
-REPORT = "report.md"
 LOGS = "logs"
 CLUSTER_DIRECTORY = "cluster"
 CLUSTER_NOTE = "cluster.txt"
@@ -89,9 +86,7 @@ def check_run(directory: Path, progress: Progress, timeline: ClusterTimeline) ->
     progress(CHECKING)
     history = read_checkable_history(path)
     check = check_history(history, path)
-    with counting_from(check.zero_s):
-        summary.write_report(directory / REPORT, history, check, progress)
-        write_experiment_report(directory / HTML_REPORT, history, check, timeline)
+    write_reports(directory, history, check, timeline, progress)
     return replace(check, figures=[*check.figures, ("replay", repeat_command(history.header))])
 
 

@@ -1,12 +1,20 @@
-"""The table of guarantees, for the terminal, both reports and the demo."""
+"""The table of guarantees."""
 
 import re
 from collections.abc import Sequence
-from itertools import chain, islice
 
-from tenfold.chaos.base.report.markup import Block, Content, badge, details, element, section, shorten, table
+from tenfold.chaos.base.report.markup import (
+    Block,
+    Content,
+    badge,
+    details,
+    element,
+    one_line,
+    section,
+    shorten,
+    table,
+)
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, GuaranteeResult
-from tenfold.chaos.selftest.checkers.result import one_line
 from tenfold.chaos.selftest.overlaps import WITHDRAWN
 from tenfold.chaos.selftest.report.services import count_results, group_by_service
 from tenfold.cluster.grouping import group_by_key
@@ -17,28 +25,15 @@ OTHER_FINDINGS = re.compile(r" \(and [\d,]+ more\)$")
 TONES = {"held": "good", "violated": "bad", "undecided": "warning", "not exercised": "muted"}
 
 
-def guarantee_rows(assessments: Sequence[Assessment]) -> list[tuple[str, str, str]]:
-    """Return the cells of the table as text. Violated guarantees come first."""
-    violated_first = sorted(assessments, key=lambda row: row.result is not GuaranteeResult.VIOLATED)
-    return [
-        (row.name, row.result.replace("-", " "), shorten(one_line(row.evidence), EVIDENCE_CHARACTERS_MAX))
-        for row in violated_first
-    ]
+def guarantee_table(assessments: Sequence[Assessment]) -> Block:
+    """Violated guarantees come first."""
 
+    def cells(row: Assessment) -> list[Content]:
+        result = row.result.replace("-", " ")
+        evidence = shorten(one_line(row.evidence), EVIDENCE_CHARACTERS_MAX)
+        return [element("strong.guarantee", row.name), badge(result, TONES[result]), evidence]
 
-def guarantee_lines(assessments: Sequence[Assessment]) -> list[str]:
-    """Return the table for a terminal."""
-    return align_columns([COLUMNS, *guarantee_rows(assessments)])
-
-
-def guarantee_lines_by_service(assessments: Sequence[Assessment]) -> list[str]:
-    """Return the table for a terminal, with each service's rows indented below its name."""
-    groups = group_by_service(assessments)
-    aligned = iter(align_columns([COLUMNS, *chain.from_iterable(map(guarantee_rows, groups.values()))]))
-    lines = [f"  {next(aligned)}"]
-    for service, rows in groups.items():
-        lines += [f"{_title(service, rows)}:", *(f"  {line}" for line in islice(aligned, len(rows)))]
-    return lines
+    return table(COLUMNS, map(cells, sorted(assessments, key=lambda row: row.result is not GuaranteeResult.VIOLATED)))
 
 
 def is_open_or_violated(row: Assessment) -> bool:
@@ -62,21 +57,13 @@ def undecided_lines(assessments: Sequence[Assessment], stated: Sequence[str] = (
     return [f"{', '.join(names)}: undecided{reason}" for reason, names in names_by_reason.items()]
 
 
-def align_columns(rows: Sequence[Sequence[str]]) -> list[str]:
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    return ["  ".join(map(str.ljust, row, widths, strict=False)).rstrip() for row in rows]
-
-
 def guarantees_section(assessments: Sequence[Assessment]) -> Block:
-    """Return a folded table for each service, for the HTML report. One with a violation is open."""
+    """Return a folded table for each service. One with a violation is open."""
     tables = []
     for service, group in group_by_service(assessments).items():
-        rows: list[list[Content]] = []
-        for name, result, evidence in guarantee_rows(group):
-            rows.append([element("strong.guarantee", name), badge(result, TONES[result]), evidence])
         is_violated = any(row.result is GuaranteeResult.VIOLATED for row in group)
         summary = f"{_title(service, group)}: {count_results(group)}"
-        tables.append(details(summary, table(COLUMNS, rows), is_open=is_violated))
+        tables.append(details(summary, guarantee_table(group), is_open=is_violated))
     introduction = "A guarantee has held only if the situation arose in which a faulty cluster would have broken it."
     return section("Guarantees", introduction, tables)
 

@@ -19,9 +19,12 @@ from pathlib import Path
 from typing import NamedTuple
 from xml.etree import ElementTree
 
+from tenfold.chaos.base.report.markup import (
+    one_line,
+)
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, GuaranteeResult
-from tenfold.chaos.selftest.checkers.result import CheckResult, one_line
+from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.report.services import service_of
 from tenfold.chaos.selftest.report.violations import explain_violations
 from tenfold.cluster.errors import invalid

@@ -1,11 +1,10 @@
-"""The waits for the locks of holders that a timeline has hit, for the terminal and both reports."""
+"""The waits for the locks of holders that a timeline has hit."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
-from tenfold.chaos.base.report.markup import Block, omission, section, table
-from tenfold.chaos.selftest.checkers.result import CheckResult, markdown_table
+from tenfold.chaos.base.report.markup import Block, off_screen, omission, section, table
+from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.checkers.timeline import LockWait, WaitOutcome
-from tenfold.chaos.selftest.report.guarantee_table import align_columns
 from tenfold.chaos.selftest.workloads.registry import LOCK_WORKLOAD
 
 TITLE = "The wait for a lock"
@@ -18,27 +17,14 @@ TERMINAL_WAITS_MAX = 4
 PAGE_WAITS_MAX = 500
 
 
-def lock_wait_lines(check: CheckResult) -> list[str]:
-    """Return a table for the terminal with the longest waits, or nothing if the timeline has hit no holder."""
-    waits = waits_of(check)
-    if not waits:
-        return []
-    longest = sorted(waits, key=_longest_first)[:TERMINAL_WAITS_MAX]
-    lines = align_columns([COLUMNS, *(_row(wait) for wait in waits if wait in longest)])
-    omitted = [f"and {len(waits) - len(longest)} more, none of them longer"] if len(waits) > len(longest) else []
-    return [*lines, *omitted]
-
-
-def lock_waits_markdown(check: CheckResult) -> Iterator[str]:
-    if waits := waits_of(check):
-        yield from ["", f"## {TITLE}", "", INTRODUCTION, "", *markdown_table(COLUMNS, map(_row, waits))]
-
-
 def lock_waits_section(check: CheckResult) -> Block | None:
-    waits = waits_of(check)
-    rows = list(map(_row, waits[:PAGE_WAITS_MAX]))
-    rest = omission(len(rows), len(waits), "waits")
-    return section(TITLE, INTRODUCTION, table(COLUMNS, rows, COLUMNS[1:-1]), rest) if waits else None
+    """Return the longest waits first, or None if the timeline has hit no holder."""
+    waits = sorted(waits_of(check), key=_longest_first)
+    rows = table(COLUMNS, map(_row, waits[:PAGE_WAITS_MAX]), COLUMNS[1:-1], screen_rows=TERMINAL_WAITS_MAX)
+    block = section(TITLE, INTRODUCTION, rows, omission(PAGE_WAITS_MAX, len(waits), "waits"))
+    # The table of a zone's loss has the longest wait for the locks that were held there.
+    is_of_zones = check.zones and all(wait.entry is None for wait in waits)
+    return None if not waits else off_screen(block) if is_of_zones else block
 
 
 def waits_of(check: CheckResult) -> Sequence[LockWait]:

@@ -12,6 +12,7 @@ from tenfold.chaos.base.report.markup import (
     format_duration,
     format_time,
     omission,
+    page_only,
     section,
     shorten,
     table,
@@ -20,6 +21,7 @@ from tenfold.chaos.base.report.page import Lane, LaneChart, LegendEntry, Page, S
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
 from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.history import Operation
+from tenfold.chaos.selftest.report.node_faults import label_fault
 
 TITLE = "Lost writes"
 ROWS_MAX = 500
@@ -45,7 +47,7 @@ def lost_writes_section(page: Page, check: CheckResult, faults: Sequence[FaultPe
     rows = [_row(write, faults) for write in writes[:ROWS_MAX]]
     return section(
         TITLE,
-        "Each bar covers the time in which these writes were acknowledged. A shaded band is a fault.",
+        page_only("Each bar covers the time in which these writes were acknowledged. A shaded band is a fault."),
         page.chart(LaneChart("When the lost writes were acknowledged", lanes, [LOST])),
         element("p.muted", undrawn) if undrawn else None,
         details(
@@ -79,6 +81,8 @@ def _row(write: Operation, faults: Sequence[FaultPeriod]) -> list[Content]:
     next_fault = ""
     if fault is not None:
         lead_s = (fault.start_ns - write.done_ns) / 1e9
-        next_fault = f"{fault.label}, {format_duration(lead_s)} later" if lead_s > 0 else f"during {fault.label}"
+        next_fault = (
+            f"{label_fault(fault)}, {format_duration(lead_s)} later" if lead_s > 0 else f"during {label_fault(fault)}"
+        )
     key, value = (element("code", shorten(text, TEXT_CHARACTERS_MAX)) for text in (write.key, write.value or ""))
     return [format_time(write.done_ns / 1e9), key, value, next_fault]

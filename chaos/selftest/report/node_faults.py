@@ -5,18 +5,25 @@ only times. Faults of client processes, such as lock holders, are far more numer
 """
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from types import MappingProxyType
 
-from tenfold.chaos.base.report.clock import shown_s
-from tenfold.chaos.base.report.markup import Block, format_count, format_duration, section
+from tenfold.chaos.base.report.clock import format_instant
+from tenfold.chaos.base.report.markup import (
+    Block,
+    format_count,
+    format_duration,
+    page_only,
+    section,
+)
 from tenfold.chaos.base.report.page import Lane, LaneChart, LegendEntry, Page, Span
 from tenfold.chaos.nemesis.catalog import CLOSED_PORT_NOTE
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.nemesis.faults.disk import WIPED_NOTE, Wipe
 from tenfold.chaos.nemesis.faults.membership import DESTROYED_NOTE
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
+from tenfold.chaos.selftest.checkers.zones import ZoneFigures
 from tenfold.cluster.formats.counts import join_names
 
 LISTED_FAULTS_MAX = 12
@@ -26,6 +33,8 @@ SLOW_RESTART_S = 0.5
 DRAWN_FAULTS_MAX = 1000
 BAR_SHARE_MIN = 0.006
 """The bar of an instant fault gets this share of the axis, so that it is visible."""
+HOLDER_SUFFIX = "-holder"
+NO_FAULTS: Mapping[str, int] = MappingProxyType({})
 CATCHING_UP = LegendEntry("catching up", "muted", dashed=True)
 NOUNS_BY_NOTE = MappingProxyType(
     {WIPED_NOTE: Wipe.noun, DESTROYED_NOTE: "destroyed node", CLOSED_PORT_NOTE: "disconnection"}
@@ -53,24 +62,56 @@ def merge_by_entry(faults: Iterable[FaultPeriod]) -> list[FaultPeriod]:
     return merged
 
 
-def count_faults(faults: Sequence[FaultPeriod]) -> str:
-    """Return a text such as `3 kills, 1 pause`. It counts as `--json` and the guarantees do."""
-    counts = Counter(filter(None, map(_counted_noun, merge_by_entry(faults))))
-    return ", ".join(format_count(count, noun) for noun, count in counts.items())
+def of_holders(faults: Iterable[FaultPeriod]) -> list[FaultPeriod]:
+    return [fault for fault in faults if fault.kind.endswith(HOLDER_SUFFIX)]
+
+
+def count_by_noun(faults: Sequence[FaultPeriod], earlier: Mapping[str, int] = NO_FAULTS) -> Counter[str]:
+    """Count as `--json` and the guarantees do. `earlier` has the counts of faults that a history no longer has."""
+    return Counter(earlier) + Counter(filter(None, map(_counted_noun, merge_by_entry(faults))))
+
+
+def count_faults(faults: Sequence[FaultPeriod], earlier: Mapping[str, int] = NO_FAULTS) -> str:
+    """Return a text such as `3 kills, 1 pause`."""
+    return ", ".join(format_count(count, noun) for noun, count in count_by_noun(faults, earlier).items())
 
 
 def count_all_faults(faults: Sequence[FaultPeriod]) -> int:
-    """Return the sum of the numbers in `count_faults`."""
-    return sum(1 for fault in merge_by_entry(faults) if _counted_noun(fault))
+    """Return the sum of the numbers that `count_faults` gives for the faults of nodes."""
+    return count_by_noun([fault for fault in faults if not fault.kind.endswith(HOLDER_SUFFIX)]).total()
+
+
+def name_zones(faults: Iterable[FaultPeriod], zones: Mapping[str, ZoneFigures]) -> list[FaultPeriod]:
+    """Return one period, whose target is the zone, for the faults of one kind that hit all its nodes together."""
+    periods = merge_by_entry(faults)
+    for name, zone in zones.items():
+        for first in [period for period in periods if set(period.target.split(", ")) & set(zone.nodes[:1])]:
+            together = [
+                other
+                for other in periods
+                if other.kind == first.kind and other.start_ns <= first.end_ns and first.start_ns <= other.end_ns
+            ]
+            if {node for other in together for node in other.target.split(", ")} == set(zone.nodes):
+                whole = replace(first, target=f"zone {name}", end_ns=max(other.end_ns for other in together))
+                periods = [
+                    whole if other is first else other for other in periods if other is first or other not in together
+                ]
+    return periods
+
+
+def fault_bands(faults: Iterable[FaultPeriod], zones: Mapping[str, ZoneFigures]) -> list[Span]:
+    return [Span(fault.start_ns / 1e9, fault.end_ns / 1e9, label_fault(fault)) for fault in name_zones(faults, zones)]
 
 
 def _counted_noun(fault: FaultPeriod) -> str:
+    if fault.kind.endswith(HOLDER_SUFFIX):
+        return fault.kind.removesuffix(HOLDER_SUFFIX)
     return NOUNS_BY_NOTE.get(fault.note) or fault.step.noun or fault.step.summary_noun
 
 
-def describe_faults(faults: Sequence[FaultPeriod]) -> str:
+def describe_faults(faults: Sequence[FaultPeriod], zones: Mapping[str, ZoneFigures] = MappingProxyType({})) -> str:
     """Return a text such as `kill of n1 and n2 at 2.0 s for 8.0 s`, or only the counts if there are many faults."""
-    counted = [fault for fault in merge_by_entry(faults) if _counted_noun(fault)]
+    counted = [fault for fault in name_zones(faults, zones) if _counted_noun(fault)]
     if len(counted) > DESCRIBED_FAULTS_MAX:
         return count_faults(faults)
     return "; ".join(map(_describe_fault, counted))
@@ -78,7 +119,7 @@ def describe_faults(faults: Sequence[FaultPeriod]) -> str:
 
 def _describe_fault(fault: FaultPeriod) -> str:
     undoing_ns = fault.undoing_ns or fault.end_ns
-    text = f"{_counted_noun(fault)} of {join_names(fault.target.split(', '))} at {_time(fault.start_ns)}"
+    text = f"{_counted_noun(fault)} of {join_names(fault.target.split(', '))} at {format_instant(fault.start_ns)}"
     if fault.step.undo_step:
         text += f" for {format_duration((undoing_ns - fault.start_ns) / 1e9)}"
     if fault.step.effects & Effect.KILLS:
@@ -91,18 +132,23 @@ def describe_restart(restart_s: float) -> str:
     return f", plus {format_duration(restart_s)} to start again" if restart_s >= SLOW_RESTART_S else ""
 
 
+def label_fault(fault: FaultPeriod) -> str:
+    """Return a text such as `kill n2`, for charts and tables."""
+    return f"{noun_of(fault)} {fault.target}"
+
+
 def name_fault(fault: FaultPeriod) -> str:
     """Return a text such as `kill of n2`."""
-    return f"{_noun(fault)} {'on' if fault.step.effects & Effect.LOSES_DATA else 'of'} {fault.target}"
+    return f"{noun_of(fault)} {'on' if fault.step.effects & Effect.LOSES_DATA else 'of'} {fault.target}"
 
 
 def describe_moment(faults: Sequence[FaultPeriod], time_ns: int) -> str:
     """Return a time, and the latest fault from which the cluster had not recovered by then, if there is one."""
     active = faults_between(faults, time_ns, time_ns)
     if not active:
-        return f"at {_time(time_ns)}"
+        return f"at {format_instant(time_ns)}"
     relation = "during" if time_ns <= active[-1].end_ns else "in the recovery from"
-    return f"at {_time(time_ns)}, {relation} the {name_fault(active[-1])}"
+    return f"at {format_instant(time_ns)}, {relation} the {name_fault(active[-1])}"
 
 
 def describe_preceding_faults(
@@ -121,7 +167,7 @@ def describe_preceding_faults(
     """
     if seen_ns is None:
         return f"The faults of the run were {_list(faults)}." if faults else "No fault of a node was recorded."
-    seen = f"Seen at {_time(seen_ns)}" + (f" in {place}" if place else "")
+    seen = f"Seen at {format_instant(seen_ns)}" + (f" in {place}" if place else "")
     there = " there" if place else ""
     earlier = [fault for fault in faults if fault.start_ns <= seen_ns]
     if earlier and since_ns is None:
@@ -130,9 +176,9 @@ def describe_preceding_faults(
     if len(between) > 1:
         return f"{seen}, after {len(between)} faults{there}: {_list(between)}."
     if between:
-        start = _time(min(since_ns or 0, between[0].start_ns))
+        start = format_instant(min(since_ns or 0, between[0].start_ns))
         return f"{seen}, after {_list(between)}, the only fault{there} since {start}."
-    period = f"since {_time(since_ns)}" if earlier and since_ns is not None else "until then"
+    period = f"since {format_instant(since_ns)}" if earlier and since_ns is not None else "until then"
     if others:
         return f"{seen}, which no fault had touched {period}; {others} had hit only other shards."
     if earlier and not has_fresh_data:
@@ -145,7 +191,7 @@ def describe_surrounding_faults(faults: Sequence[FaultPeriod], time_ns: int) -> 
     earlier = [fault for fault in faults if fault.start_ns <= time_ns]
     later = faults[len(earlier) :]
     before = f"after {_list(earlier[-1:])}" if earlier else "before any fault of a node"
-    return f"The call ended at {_time(time_ns)}, {before}." + (f" Then came {_list(later)}." if later else "")
+    return f"The call ended at {format_instant(time_ns)}, {before}." + (f" Then came {_list(later)}." if later else "")
 
 
 def faults_section(page: Page, nodes: Iterable[str], faults: Sequence[FaultPeriod]) -> Block | None:
@@ -155,7 +201,7 @@ def faults_section(page: Page, nodes: Iterable[str], faults: Sequence[FaultPerio
     spans: dict[str, list[Span]] = {node: [] for node in nodes}
     legend: dict[str, LegendEntry] = {}
     for fault in faults[:DRAWN_FAULTS_MAX]:
-        noun = _noun(fault)
+        noun = noun_of(fault)
         tone = legend.setdefault(noun, LegendEntry(noun, len(legend))).tone
         start_s = fault.start_ns / 1e9
         end_s = max(fault.end_ns / 1e9, start_s + BAR_SHARE_MIN * page.duration_s)
@@ -167,11 +213,13 @@ def faults_section(page: Page, nodes: Iterable[str], faults: Sequence[FaultPerio
     lanes = [Lane(node, bars) for node, bars in spans.items()]
     chart = LaneChart("The faults of each node over time", lanes, [*legend.values(), CATCHING_UP], bands=[])
     omitted = f" The first {DRAWN_FAULTS_MAX:,} are shown." if len(faults) > DRAWN_FAULTS_MAX else ""
-    return section("Faults of the nodes", f"Each bar lasts until its fault was undone.{omitted}", page.chart(chart))
+    introduction = f"Each bar lasts until its fault was undone.{omitted}"
+    return page_only(section("Faults of the nodes", introduction, page.chart(chart)))
 
 
-def _noun(fault: FaultPeriod) -> str:
-    return fault.step.noun or fault.label.removesuffix(f" {fault.target}")
+def noun_of(fault: FaultPeriod) -> str:
+    """Return the one name that a report has for this fault."""
+    return _counted_noun(fault) or fault.label.removesuffix(f" {fault.target}")
 
 
 def faults_between(faults: Sequence[FaultPeriod], start_ns: int, end_ns: int) -> list[FaultPeriod]:
@@ -183,12 +231,10 @@ def _list(faults: Sequence[FaultPeriod]) -> str:
     texts = []
     for fault in faults:
         has_note = fault.note and not fault.cut_links and len(faults) <= FAULTS_WITH_NOTES_MAX
-        texts.append(f"the {name_fault(fault)} at {_time(fault.start_ns)}" + (f" ({fault.note})" if has_note else ""))
+        texts.append(
+            f"the {name_fault(fault)} at {format_instant(fault.start_ns)}" + (f" ({fault.note})" if has_note else "")
+        )
     if len(texts) > LISTED_FAULTS_MAX:
         half = LISTED_FAULTS_MAX // 2
         texts[half:-half] = [f"{len(texts) - 2 * half} more"]
     return "; ".join(texts)
-
-
-def _time(time_ns: int) -> str:
-    return f"{shown_s(time_ns):.1f} s"

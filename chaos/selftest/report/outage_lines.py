@@ -1,14 +1,24 @@
-"""The outages of a run as text, for the terminal and both reports."""
+"""The outages of a run, as a few lines and as a table."""
 
 from collections.abc import Sequence
 
 from tenfold.chaos.base.outage import Outage, OutageCause, headline_outages, merge_outages
-from tenfold.chaos.base.report.markup import format_count, format_duration
-from tenfold.chaos.selftest.checkers.result import one_line
+from tenfold.chaos.base.report.clock import format_shown
+from tenfold.chaos.base.report.markup import (
+    Block,
+    format_count,
+    format_duration,
+    omission,
+    one_line,
+    section,
+    table,
+)
+from tenfold.chaos.selftest.checkers.outages import LONG_OUTAGE_MS
 from tenfold.cluster.formats.counts import join_names
 from tenfold.cluster.grouping import group_by_key
 
 OUTAGES_MAX = 4
+ROWS_MAX = 500
 OUTAGE_COLUMNS = ("time", "duration", "cause", "what happened")
 NOUNS = {
     OutageCause.NO_MAJORITY: "without a majority",
@@ -41,12 +51,18 @@ def outage_lines(outages: Sequence[Outage], lines_max: int = OUTAGES_MAX) -> lis
 def describe_outage(outage: Outage) -> str:
     """Return a clause such as `at 2.0 s, shard 3 had no leader for 473 ms, because n1 was down; n5 was elected`."""
     group = f" (group {outage.group})" if outage.group else ""
-    return one_line(f"at {outage.start_s:.1f} s, {outage.description}{group}")
+    return one_line(f"at {format_shown(outage.start_s)}, {outage.description}{group}")
 
 
-def outage_rows(outages: Sequence[Outage]) -> list[list[str]]:
-    """Return the cells under `OUTAGE_COLUMNS`."""
-    return [
-        [f"{outage.start_s:.2f} s", format_duration(outage.duration_s), outage.cause.value, outage.description]
-        for outage in merge_outages(outages)
+def outages_section(outages: Sequence[Outage]) -> Block | None:
+    outages = merge_outages(outages)
+    rows = [
+        [format_shown(outage.start_s, 2), format_duration(outage.duration_s), outage.cause.value, outage.description]
+        for outage in outages[:ROWS_MAX]
     ]
+    introduction = (
+        f"An outage is a time in which a shard had requests and answered none. One below {LONG_OUTAGE_MS} ms is listed "
+        "only if a fault had left the shard without a leader."
+    )
+    omitted = omission(ROWS_MAX, len(outages), "outages")
+    return section("Outages", introduction, table(OUTAGE_COLUMNS, rows), omitted) if rows else None

@@ -3,7 +3,6 @@
 from collections import Counter
 from collections.abc import Sequence
 
-from tenfold.chaos.base.outage import Outage
 from tenfold.chaos.base.report.markup import (
     Block,
     Content,
@@ -26,8 +25,8 @@ from tenfold.chaos.selftest.checkers.outages import (
 )
 from tenfold.chaos.selftest.checkers.result import counts_as_failed
 from tenfold.chaos.selftest.history import History
+from tenfold.chaos.selftest.report.node_faults import label_fault, noun_of
 from tenfold.chaos.selftest.report.operation_series import client_series, has_failed, provokes_errors
-from tenfold.chaos.selftest.report.outage_lines import OUTAGE_COLUMNS, outage_rows
 from tenfold.cluster.grouping import group_by_key
 
 CHART_HEIGHT = 130
@@ -72,26 +71,16 @@ def _explain_failures(history: History) -> Block | None:
     return element("p.muted", text)
 
 
-def outages_section(history: History, outages: Sequence[Outage]) -> Block | None:
-    """Return a table of the outages, and the longest wait around each fault. Return None if there is neither."""
+def fault_waits_section(history: History) -> Block | None:
     by_fault = find_outages(history)
-    if not outages and not by_fault:
-        return None
-    return section(
-        "Outages",
-        "An outage is a time in which a shard had requests and answered none. One below "
-        f"{LONG_OUTAGE_MS} ms is listed only if a fault had left the shard without a leader.",
-        table(OUTAGE_COLUMNS, outage_rows(outages[:ROWS_MAX])) if outages else None,
-        omission(ROWS_MAX, len(outages), "outages"),
-        _fault_tables(by_fault) if by_fault else None,
-    )
+    return section("The longest wait around each fault", "", _fault_tables(by_fault)) if by_fault else None
 
 
 def _fault_tables(outages: Sequence[FaultOutage]) -> list[Block | None]:
     """Return a table by kind of fault, and a collapsed table of the individual faults."""
     scale_s = max(1.0, *(outage.longest_s for outage in outages))  # the outage that fills a whole bar
     kind_rows: list[list[Content]] = []
-    for kind, group in group_by_key((outage.fault.kind, outage) for outage in outages).items():
+    for kind, group in group_by_key((noun_of(outage.fault), outage) for outage in outages).items():
         lengths_s = [outage.longest_s for outage in group]
         meter = element("span.meter", element("span", style=f"width: {max(lengths_s) / scale_s:.0%}"))
         median, longest = format_duration(percentile(lengths_s, 0.5)), format_duration(max(lengths_s))
@@ -102,7 +91,6 @@ def _fault_tables(outages: Sequence[FaultOutage]) -> list[Block | None]:
     columns = ["time", "fault", "note", "lasted", "outage", f"unavailable for {LONG_OUTAGE_MS} ms or more"]
     number_columns = ("times", "median", "longest", "lasted", "outage")
     return [
-        element("h3", "The longest wait around each fault"),
         table(["fault", "meaning", "times", "median", "longest", ""], kind_rows, number_columns),
         details(
             "Every fault",
@@ -117,7 +105,7 @@ def _fault_row(outage: FaultOutage) -> list[Content]:
     fault = outage.fault
     return [
         format_time(fault.start_ns / 1e9),
-        fault.label,
+        label_fault(fault),
         shorten(fault.note, NOTE_CHARACTERS_MAX),
         format_duration((fault.end_ns - fault.start_ns) / 1e9),
         format_duration(outage.longest_s),

@@ -41,7 +41,7 @@ def recoveries_section(page: Page, history: History) -> Block | None:
     )
     return section(
         "Snapshots and restarts",
-        "Each bar is a moment at which a node's recovery code was put to the test.",
+        "These are the moments at which a node's recovery code was put to the test.",
         page.chart(chart),
         details(format_count(len(events), "event"), events_table(shown), omission(len(shown), len(events), "events")),
     )

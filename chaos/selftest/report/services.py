@@ -1,11 +1,11 @@
-"""Sums up a run by service, for the terminal and the top of the page.
+"""Sums up a run by service.
 
 A guarantee belongs to the service with which its name begins. The workloads of a core service's protocols, such as
 `redis` and `s3`, count towards that service. Any other workload is a service of its own.
 """
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from tenfold.chaos.base.verdicts import Verdict, worst_verdict
@@ -61,13 +61,6 @@ def service_rows(check: CheckResult) -> Iterator[ServiceRow]:
         verdict = Verdict.VIOLATION if service in blamed else _judge(rows, results)
         blame = f"broke {blamed[service]}; " if service in blamed else ""
         yield ServiceRow(service, verdict, blame + count_results(rows), _describe_writes(results, verdict))
-
-
-def fold_passed_services(rows: Sequence[ServiceRow]) -> Sequence[ServiceRow]:
-    """Replace the rows that are ok with a single one, if there are several."""
-    others = [row for row in rows if row.result != Verdict.OK]
-    passed = len(rows) - len(others)
-    return [*others, ServiceRow(f"{passed} services", Verdict.OK, "", "")] if passed > 1 else rows
 
 
 def describe_partial_scope(assessments: Iterable[Assessment]) -> str:

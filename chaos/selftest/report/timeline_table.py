@@ -1,49 +1,19 @@
-"""The faults of a run's timeline, on its own clock, for the terminal and both reports."""
+"""The faults of a run's timeline, on its own clock."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 from tenfold.chaos.base.report.markup import Block, section, table
 from tenfold.chaos.nemesis.entry import KILL_HOLDER
 from tenfold.chaos.nemesis.schedules.timeline import LATE_S
-from tenfold.chaos.selftest.checkers.result import markdown_table, one_line
-from tenfold.chaos.selftest.checkers.timeline import TimedFault, timeline_start_ns
-from tenfold.chaos.selftest.history import History
+from tenfold.chaos.selftest.checkers.timeline import TimedFault
 from tenfold.chaos.selftest.report.node_faults import describe_restart
 
 COLUMNS = ("at", "for", "fault", "note")
-TERMINAL_FAULTS_MAX = 20
 
 
-def timeline_lines(
-    faults: Sequence[TimedFault], heading: str = "timeline", limit: int = TERMINAL_FAULTS_MAX
-) -> Iterator[str]:
-    """Yield the lines for a terminal, ending with an empty one, or nothing if there is no fault."""
-    if not faults:
-        return
-    yield f"  {heading}"
-    for fault in faults[:limit]:
-        length = f" for {_length(fault)}" if fault.nodes and _length(fault) else ""
-        remark = f": {_remark(fault)}" if _remark(fault) else ""
-        yield "    " + one_line(f"{_label(fault)} at {fault.start_s:.1f} s{length}{remark}")
-    if len(faults) > limit:
-        yield f"    and {len(faults) - limit} more"
-    yield ""
-
-
-def timeline_markdown(history: History, faults: Sequence[TimedFault]) -> Iterator[str]:
-    if faults:
-        yield from ["", "## Timeline", "", _explain_clocks(history), "", *markdown_table(COLUMNS, _rows(faults))]
-
-
-def timeline_section(history: History, faults: Sequence[TimedFault]) -> Block | None:
-    return section("Timeline", _explain_clocks(history), table(COLUMNS, _rows(faults))) if faults else None
-
-
-def _explain_clocks(history: History) -> str:
-    return (
-        "Times in this report count from the start of the timeline, when the clients were ready. That was "
-        f"{timeline_start_ns(history) / 1e9:.2f} s into the run, from whose start the history counts."
-    )
+def timeline_section(faults: Sequence[TimedFault], screen_rows: int, title: str = "Timeline") -> Block | None:
+    introduction = "All times in this report count from the start of the timeline, when the clients were ready."
+    return section(title, introduction, table(COLUMNS, _rows(faults), screen_rows=screen_rows)) if faults else None
 
 
 def _rows(faults: Sequence[TimedFault]) -> list[list[str]]:
@@ -58,7 +28,7 @@ def _label(fault: TimedFault) -> str:
 
 
 def _length(fault: TimedFault) -> str:
-    if fault.kind == KILL_HOLDER:
+    if fault.kind == KILL_HOLDER or not fault.nodes:
         return ""
     return f"{fault.end_s - fault.start_s:.1f} s{describe_restart(fault.restart_s)}"
 

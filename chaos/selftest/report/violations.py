@@ -8,12 +8,20 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from tenfold.chaos.base.report.clock import counting_from, shown_s
-from tenfold.chaos.base.report.markup import format_count, shorten
+from tenfold.chaos.base.report.clock import counting_from, format_instant
+from tenfold.chaos.base.report.markup import (
+    Block,
+    Content,
+    bullets,
+    element,
+    format_count,
+    one_line,
+    shorten,
+)
 from tenfold.chaos.base.situations import Situation
 from tenfold.chaos.selftest.checkers.disturbances import RECOVERIES
 from tenfold.chaos.selftest.checkers.guarantees import GuaranteeResult
-from tenfold.chaos.selftest.checkers.result import CheckResult, Witness, one_line
+from tenfold.chaos.selftest.checkers.result import CheckResult, Witness
 from tenfold.chaos.selftest.checkers.situations import occurred_ns
 from tenfold.chaos.selftest.history import Event
 from tenfold.chaos.selftest.report.cases import Case, by_turns, clearest_case, ended_ns
@@ -26,7 +34,7 @@ from tenfold.chaos.selftest.report.services import service_of
 from tenfold.chaos.selftest.report.witnesses import describe_call
 from tenfold.chaos.selftest.sequences.story import FAULTS_COMMENT
 
-SEEN_AT = re.compile(r" \(seen at -?[\d.]+ s\)$|, seen at -?[\d.]+ s(?=\)$)")
+SEEN_AT = re.compile(r" \(seen at [\d.]+ s[a-z ]*\)$|, seen at [\d.]+ s[a-z ]*(?=\)$)")
 """The end of many violations' texts, which the sentence on the faults would repeat."""
 TEXT_CHARACTERS_MAX = 700
 BRIEF_CHARACTERS_MAX = 400
@@ -62,8 +70,8 @@ def count_wanted_lines(explanations: Sequence[Explanation]) -> int:
     return sum(explanation.lines_wanted for explanation in firsts) + len(explanations) - len(firsts)
 
 
-def explanation_lines(explanations: Sequence[Explanation], lines_max: int) -> list[str]:
-    """Fit the explanations into `lines_max` lines.
+def fit_explanations(explanations: Sequence[Explanation], lines_max: int) -> Block | None:
+    """Return a list of the explanations that takes at most `lines_max` lines.
 
     The lines go to each service's first explanation, then to one sentence for each of the others, then to the further
     steps of the first ones, and then to whole further explanations.
@@ -79,12 +87,12 @@ def explanation_lines(explanations: Sequence[Explanation], lines_max: int) -> li
             break
         step_counts.append(min(len(other.steps), spare_lines - 1))
         spare_lines -= step_counts[-1] + 1
-    lines = []
-    for explanation, step_count in zip(explanations, step_counts, strict=False):
-        steps = _abridge(explanation.steps, step_count)
-        lines += [explanation.sentence, *(f"  {line}" for line in (*steps, explanation.faults))]
-    lines += _state_briefly(explanations[len(step_counts) :], lines_max - len(lines))
-    return list(map(one_line, lines))
+    items: list[Content] = [
+        (first.sentence, element("pre", "\n".join(map(one_line, (*_abridge(first.steps, steps), first.faults)))))
+        for first, steps in zip(explanations, step_counts, strict=False)
+    ]
+    free_lines = lines_max - LINES_MIN * len(step_counts) - sum(step_counts)
+    return bullets([*items, *_state_briefly(explanations[len(step_counts) :], free_lines)])
 
 
 def _state_briefly(explanations: Sequence[Explanation], lines_max: int) -> list[str]:
@@ -178,7 +186,7 @@ def _describe_surroundings(case: Case) -> str:
     ]
     if changes := case.leader_changes:
         texts = [
-            f"shard {change.shard} {_describe_change(change.former, change.leader)} at {shown_s(change.time_ns):.1f} s"
+            f"shard {change.shard} {_describe_change(change.former, change.leader)} at {format_instant(change.time_ns)}"
             for change in changes[-LEADER_CHANGES_MAX:]
         ]
         earlier = [format_count(len(changes) - len(texts), "earlier one")] if len(changes) > len(texts) else []
@@ -196,4 +204,4 @@ def _describe_change(former: str, leader: str) -> str:
 
 def _describe_recovery(event: Event) -> str:
     place = f" of shard {event.shard}" if event.f == Situation.SNAPSHOT_INSTALLED else ""
-    return f"{event.node} {RECOVERIES[event.f]}{place} at {shown_s(occurred_ns(event)):.1f} s"
+    return f"{event.node} {RECOVERIES[event.f]}{place} at {format_instant(occurred_ns(event))}"

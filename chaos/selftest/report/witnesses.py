@@ -13,7 +13,7 @@ In the chart, a lane is a row, a span is a bar in that row, and a band is the sh
 from bisect import bisect_left
 from collections.abc import Mapping, Sequence
 
-from tenfold.chaos.base.report.clock import shown_s
+from tenfold.chaos.base.report.clock import format_instant
 from tenfold.chaos.base.report.markup import Block, Content, badge, details, element, omission, shorten, table
 from tenfold.chaos.base.report.page import FIRST_TONE, Lane, LaneChart, LegendEntry, Mark, Page, Span
 from tenfold.chaos.selftest.checkers.delivery import ACKNOWLEDGE, RECEIVE, RECEIVE_DEAD_LETTERS
@@ -21,6 +21,7 @@ from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
 from tenfold.chaos.selftest.checkers.result import Witness
 from tenfold.chaos.selftest.checkers.situations import occurred_ns
 from tenfold.chaos.selftest.history import FEED, Event, Operation
+from tenfold.chaos.selftest.report.node_faults import label_fault
 from tenfold.chaos.selftest.report.recoveries import events_table, recoveries_near
 
 OPERATIONS_MAX = 10
@@ -179,7 +180,7 @@ def _fault_band(fault: FaultPeriod, step_times_ns: Sequence[int]) -> Span:
     """Return the band of a fault. Each end is placed halfway between the steps before and after its time."""
     start = bisect_left(step_times_ns, fault.start_ns) - 0.5
     end = bisect_left(step_times_ns, fault.end_ns) - 0.5
-    return Span(start - BAND_MARGIN_STEPS, end + BAND_MARGIN_STEPS, fault.label)
+    return Span(start - BAND_MARGIN_STEPS, end + BAND_MARGIN_STEPS, label_fault(fault))
 
 
 def _span_label(number: int, operation: Operation) -> str:
@@ -198,8 +199,8 @@ def _table_row(number: int, operation: Operation, is_culprit: bool, senders: Map
         element("code", shorten(operation.key, VALUE_CHARACTERS_MAX)),
         element("code", shorten(operation.value, VALUE_CHARACTERS_MAX)) if operation.value else "",
         _describe_response(operation),
-        f"{shown_s(operation.invoked_ns):.4f} s",
-        "never" if operation.completed_ns is None else f"{shown_s(operation.completed_ns):.4f} s",
+        format_instant(operation.invoked_ns, 4),
+        "never" if operation.completed_ns is None else format_instant(operation.completed_ns, 4),
     ]
 
 

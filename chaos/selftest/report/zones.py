@@ -1,12 +1,20 @@
-"""The figures by zone, for the terminal and both reports. `checkers/zones.py` measures them."""
+"""The figures by zone. `checkers/zones.py` measures them."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import combinations
 from statistics import median
 
-from tenfold.chaos.base.report.markup import Block, element, format_count, format_duration, section, table
+from tenfold.chaos.base.report.markup import (
+    Block,
+    element,
+    format_count,
+    format_duration,
+    off_screen,
+    page_only,
+    section,
+    table,
+)
 from tenfold.chaos.base.report.page import LineChart, Page, Series
-from tenfold.chaos.selftest.checkers.result import markdown_table, markdown_text
 from tenfold.chaos.selftest.checkers.zones import (
     DuringLoss,
     LossKind,
@@ -16,11 +24,10 @@ from tenfold.chaos.selftest.checkers.zones import (
     writes_by_zone,
 )
 from tenfold.chaos.selftest.history import Event, History
-from tenfold.chaos.selftest.report.guarantee_table import align_columns
 from tenfold.cluster.grouping import group_by_key
 
 Zones = Mapping[str, ZoneFigures]
-Table = tuple[Sequence[str], list[list[str]]]
+Cells = tuple[Sequence[str], list[list[str]]]
 
 TITLE = "Zones"
 WRITES_TITLE = "A write from each zone"
@@ -41,53 +48,29 @@ LOSS_NAMES = {
 }
 POINTS_MAX = 300
 STEP_NS = 500_000_000
-TERMINAL_ROWS_MAX = 8
+TERMINAL_ROWS_MAX = 6
 
 
-def zone_lines(zones: Zones) -> list[str]:
-    """Return the tables for the terminal: the writes without a fault, and the losses."""
-    lines: list[str] = []
-    for columns, rows in (_write_table(zones, with_losses=False), _loss_table(zones)):
-        shown = [position for position in range(len(columns)) if any(row[position] for row in rows)]
-        if rows:
-            cells = [[row[position] for position in shown] for row in (columns, *rows[:TERMINAL_ROWS_MAX])]
-            lines += [*([""] if lines else []), *align_columns(cells)]
-    return lines
+def zones_section(zones: Zones, title: str = TITLE) -> Block | None:
+    """Return what each loss of a zone meant for the other zones, and then the writes from each zone."""
 
+    def subsection(name: str, note: str, cells: Cells) -> Block | None:
+        columns, rows = cells
+        figures = table(columns, rows, screen_rows=TERMINAL_ROWS_MAX)
+        return element("article", element("h3", name), figures, off_screen(element("p.muted", note))) if rows else None
 
-def zones_markdown(zones: Zones, title: str = TITLE) -> Iterator[str]:
-    if zones:
-        yield from ["", f"## {markdown_text(title)}", "", markdown_text(_describe_layout(zones))]
-    for note, (columns, rows) in ((WRITES_NOTE, _write_table(zones)), (LOSSES_NOTE, _loss_table(zones))):
-        if rows:
-            yield from ["", note, "", *markdown_table(list(map(markdown_text, columns)), rows)]
-
-
-def zone_tables(zones: Zones) -> list[Block]:
-    """Return the writes from each zone and the loss of each zone, with their headings and notes."""
-
-    def subsection(title: str, note: str, columns: Sequence[str], rows: list[list[str]]) -> list[Block]:
-        return [element("h3", title), table(columns, rows), element("p.muted", note)] if rows else []
-
-    return [
-        *subsection(WRITES_TITLE, WRITES_NOTE, *_write_table(zones)),
-        *subsection(LOSSES_TITLE, LOSSES_NOTE, *_loss_table(zones)),
-    ]
-
-
-def zones_section(page: Page, history: History, zones: Zones) -> Block | None:
     if not zones:
         return None
+    losses = subsection(LOSSES_TITLE, LOSSES_NOTE, _loss_table(zones))
+    return section(title, _describe_layout(zones), losses, subsection(WRITES_TITLE, WRITES_NOTE, _write_table(zones)))
+
+
+def zones_chart(page: Page, history: History) -> Block:
     writes = writes_by_zone(history, find_losses(history))
     series = [_latency_series(zone, writes[zone], tone, history.end_ns) for tone, zone in enumerate(writes)]
-    return section(
-        TITLE,
-        _describe_layout(zones),
-        zone_tables(zones),
-        element("h3", "The time of a write, by the zone of its client"),
-        page.chart(LineChart("The time of a write", series, is_latency=True)),
-        element("p.muted", "A write counts for as long as it waits, even if it then fails. A dead zone has no line."),
-    )
+    chart = page.chart(LineChart("The time of a write", series, is_latency=True))
+    introduction = "A write counts for as long as it waits, even if it then fails. A dead zone has no line."
+    return page_only(section("The time of a write, by the zone of its client", introduction, chart))
 
 
 def _describe_layout(zones: Zones) -> str:
@@ -111,10 +94,10 @@ def _by_loss(zones: Zones) -> dict[tuple[str, LossKind], dict[str, DuringLoss]]:
     return {loss: dict(groups[loss]) for loss in sorted(groups, key=lambda loss: (loss[0], [*LossKind].index(loss[1])))}
 
 
-def _write_table(zones: Zones, *, with_losses: bool = True) -> Table:
+def _write_table(zones: Zones) -> Cells:
     """Return a row for each situation and each zone that had leaders in it."""
     rows = list(_write_rows("no fault", {name: zone.latencies for name, zone in zones.items()}, zones, {}))
-    for loss, by_zone in _by_loss(zones).items() if with_losses else ():
+    for loss, by_zone in _by_loss(zones).items():
         lost_zone, kind = loss
         own = by_zone.get(lost_zone)
         has_only_failed = own is not None and not own.acknowledged and own.failed + own.unknown > 0
@@ -136,7 +119,7 @@ def _format_latency(latency: WriteLatency) -> str:
     return f"{latency.write_ms:.{decimals}f} ms ({latency.minimum_ms:g})"
 
 
-def _loss_table(zones: Zones) -> Table:
+def _loss_table(zones: Zones) -> Cells:
     rows = []
     for loss, by_zone in _by_loss(zones).items():
         lost_zone, kind = loss

@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from tenfold.chaos.base.report.clock import shown_s
+from tenfold.chaos.base.report.clock import format_instant
 from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.selftest.checkers.guarantees import MOST_TELLING_FIRST, Assessment, GuaranteeResult
 from tenfold.chaos.selftest.checkers.occasions import ANY_EFFECT, faults_of_service
@@ -117,7 +117,7 @@ def _check_trials(history: History, probe: Scenario) -> Findings:
 
 
 def _trial_witness(failure: Event, history: History) -> Witness:
-    text = f"{failure.note} (seen at {shown_s(failure.time):.2f} s)"
+    text = f"{failure.note} (seen at {format_instant(failure.time, 2)})"
     shards = frozenset([failure.shard] if failure.shard else [])
     return Witness(
         text,
@@ -154,7 +154,7 @@ def _journey_witness(failure: Event) -> Witness:
     text = failure.note or ""
     if cuts_ns := _result_of(failure, list[int]):
         later = f" and {format_count(len(cuts_ns) - 1, 'time')} later" if len(cuts_ns) > 1 else ""
-        text += f"; the experiment broke this client's connections at {shown_s(cuts_ns[0]):.1f} s{later}"
+        text += f"; the experiment broke this client's connections at {format_instant(cuts_ns[0])}{later}"
     return Witness(text, guarantee=failure.f, since_ns=failure.occurred_ns or 0, seen_ns=failure.time, is_scripted=True)
 
 

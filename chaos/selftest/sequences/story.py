@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from tenfold.chaos.base.report.clock import shown_s
+from tenfold.chaos.base.report.clock import format_instant
 from tenfold.chaos.base.report.markup import format_count, shorten
 from tenfold.chaos.selftest.checkers.disturbances import Disturbances
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_reported_faults
@@ -64,7 +64,7 @@ class NodeFault(NamedTuple):
     label: str
 
     def __str__(self) -> str:
-        return f"{self.label} at {shown_s(self.time_ns):.1f} s"
+        return f"{self.label} at {format_instant(self.time_ns)}"
 
 
 def find_node_faults(history: History, disturbances: Disturbances, shards: Collection[int]) -> list[NodeFault]:
@@ -102,7 +102,7 @@ class FailedSequence:
         name = last.event.key
         text = (
             f"{self._subject()}: {last.difference} "
-            f"(step {len(self._steps)} of the generated sequence {name}, seen at {shown_s(last.event.time):.2f} s)"
+            f"(step {len(self._steps)} of the generated sequence {name}, seen at {format_instant(last.event.time, 2)})"
         )
         headline = f"Sequence {name} got another reply from the cluster than from a twin without faults"
         is_twin_wrong = last.comparison.twin == last.comparison.cluster and not last.comparison.is_specified
@@ -206,7 +206,7 @@ class FailedSequence:
             yield from _summarise(self._faults_between(index, following))
         # The reads of the contents would crowd out the writes, and the witness's text names the one that differs.
         if self._last.operation == CONTENTS:
-            yield f"# the contents differed at {shown_s(self._began_ns(shown[-1])):.1f} s{self._since_last_match()}"
+            yield f"# the contents differed at {format_instant(self._began_ns(shown[-1]))}{self._since_last_match()}"
         else:
             yield from self._annotate(shown[-1], _excerpt(self._decisive_calls()), self._since_last_match())
 
@@ -217,7 +217,7 @@ class FailedSequence:
             return ""
         writes = dict.fromkeys(self._steps[index].operation for index in range(match + 1, last) if self._calls[index])
         return (
-            f"; the same check last passed at {shown_s(self._began_ns(match)):.1f} s; "
+            f"; the same check last passed at {format_instant(self._began_ns(match))}; "
             f"writes since: {', '.join(writes) or 'none'}"
         )
 
@@ -250,7 +250,7 @@ class FailedSequence:
         if not calls:
             return []
         step = self._steps[index]
-        comment = f"{step.operation} at {shown_s(self._began_ns(index)):.1f} s{self._loss_of(step)}"
+        comment = f"{step.operation} at {format_instant(self._began_ns(index))}{self._loss_of(step)}"
         if step is not self._last and step.comparison.cluster is not None and step.operation != RETRY:
             comment += f": {show(step.comparison.cluster)}"
         return [*calls[:-1], f"{calls[-1]}  # {comment}{remark}"]

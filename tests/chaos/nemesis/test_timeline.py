@@ -7,6 +7,7 @@ from itertools import pairwise
 import pytest
 
 from tenfold.chaos.base.convergence import RecoveryError
+from tenfold.chaos.base.report.terminal import render_text
 from tenfold.chaos.nemesis.entry import Entry
 from tenfold.chaos.nemesis.real_target import RealTarget
 from tenfold.chaos.nemesis.runner import Nemesis
@@ -16,7 +17,7 @@ from tenfold.chaos.selftest.checkers.fault_periods import find_fault_periods
 from tenfold.chaos.selftest.checkers.occasions import NodeFaults
 from tenfold.chaos.selftest.checkers.timeline import describe_ineffective, find_timed_faults
 from tenfold.chaos.selftest.history import Recorder, make_header, parse_history
-from tenfold.chaos.selftest.report.timeline_table import timeline_lines
+from tenfold.chaos.selftest.report.timeline_table import timeline_section
 from tenfold.cluster.errors import Code, TenfoldError
 from tests.chaos.nemesis.fake_cluster import FakeCluster
 from tests.client import virtual_time
@@ -81,8 +82,8 @@ def test_the_time_that_a_killed_node_takes_to_start_is_shown():
             return await super().restart(*arguments, **keywords)
 
     entries = [Entry("kill", "n1", 3, 2)]
-    _, line, _ = timeline_lines(find_timed_faults(run(entries, cluster=SlowCluster(shards=1)), entries))
-    assert "for 2.0 s, plus 1.5 s to start again" in line
+    section = timeline_section(find_timed_faults(run(entries, cluster=SlowCluster(shards=1)), entries), 1)
+    assert "2.0 s, plus 1.5 s to start again" in render_text(section)
 
 
 def test_faults_of_holders_keep_their_times_and_one_without_a_holder_is_skipped():

@@ -11,14 +11,15 @@ const RANGE_CAP = 3;
 const report = JSON.parse(document.getElementById("data").textContent);
 const wholeRun = { start: report.start, end: report.duration, bands: report.bands };
 
-/** Return a chart's data with its times on the report's clock; see clock.py. */
+/** Return a chart's data from the start of its axis on, with its times on the report's clock; see clock.py. */
 function onReportClock(data) {
   const shown = (time) => time + report.shift;
-  const shownSpan = (span) => ({ ...span, start: shown(span.start), end: shown(span.end) });
-  const shownPoint = ([time, value]) => [shown(time), value];
-  const shifted = { ...shownSpan(data), bands: data.bands.map(shownSpan) };
-  shifted.series &&= data.series.map((series) => ({ ...series, points: series.points.map(shownPoint) }));
-  shifted.lanes &&= data.lanes.map((lane) => ({ ...lane, spans: lane.spans.map(shownSpan) }));
+  const isShown = (span) => span.end >= data.start;
+  const shownSpan = (span) => ({ ...span, start: shown(Math.max(span.start, data.start)), end: shown(span.end) });
+  const shownPoints = (points) => points.filter(([time]) => time >= data.start).map(([time, y]) => [shown(time), y]);
+  const shifted = { ...shownSpan(data), bands: data.bands.filter(isShown).map(shownSpan) };
+  shifted.series &&= data.series.map((series) => ({ ...series, points: shownPoints(series.points) }));
+  shifted.lanes &&= data.lanes.map((lane) => ({ ...lane, spans: lane.spans.filter(isShown).map(shownSpan) }));
   shifted.marks &&= data.marks.map((mark) => ({ ...mark, time: shown(mark.time) }));
   return shifted;
 }
@@ -135,10 +136,14 @@ function drawCurves(container, chart) {
   new CurveChart(container, options).update({ ...chart, start: first - margin, end: last + margin });
 }
 
+function formatStep(seconds) {
+  return seconds < 0 ? `${formatElapsed(-seconds)} before` : formatElapsed(seconds);
+}
+
 function drawLanes(container, chart) {
   const options = { label: chart.label, laneHeight: 22, markLegend: chart.markLegend };
   const data = { ...wholeRun, ...chart };
-  const stepLabels = chart.stepLabels ?? chart.stepTimes?.map((time) => formatElapsed(time + report.shift));
+  const stepLabels = chart.stepLabels ?? chart.stepTimes?.map((time) => formatStep(time + report.shift));
   if (stepLabels) {
     options.laneHeight = 34;
     options.formatTime = (step) => stepLabels[step] ?? "";

@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from typing import Literal, NamedTuple
 
-from tenfold.chaos.base.report.clock import shown_s
+from tenfold.chaos.base.report.clock import format_instant
 from tenfold.chaos.base.report.markup import format_count, format_duration
 from tenfold.chaos.designs.models.operation import show_name
 from tenfold.chaos.designs.models.page import Fault, Run, fault_events
@@ -64,7 +64,7 @@ class Story(NamedTuple):
 
 
 def show_time(moment: Moment) -> str:
-    return f"{shown_s(moment[0]):.3f} s"
+    return format_instant(moment[0], 3)
 
 
 def tell_story(history: History, run: Run) -> Story | None:

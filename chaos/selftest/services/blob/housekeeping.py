@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from tenfold.chaos.base.report.clock import shown_s
+from tenfold.chaos.base.report.clock import format_instant
 from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.nemesis.blob_files import COLLECTION_EVENT, MOVE_EVENT, REPAIR_EVENT
 from tenfold.chaos.nemesis.catalog import has_effect
@@ -95,7 +95,7 @@ def _witness(guarantee: Guarantee, failure: Event, history: History) -> Witness:
         return witness
     damage = [period for period in faults if period.step.effects & Effect.DAMAGES_FILES]
     last = (damage or faults)[-1]
-    text = f"{witness.text}, after the {last.step.noun} of {last.target} at {shown_s(last.start_ns):.1f} s"
+    text = f"{witness.text}, after the {last.step.noun} of {last.target} at {format_instant(last.start_ns)}"
     return witness._replace(text=text, since_ns=last.start_ns if damage else 0)
 
 

@@ -17,6 +17,9 @@ from pathlib import Path
 
 import msgspec
 
+from tenfold.chaos.base.report.markup import (
+    page_only,
+)
 from tenfold.chaos.base.situations import Situation
 from tenfold.chaos.selftest.checkers.confidence import NO_FAULT, describe_few_operations, describe_overload
 from tenfold.chaos.selftest.checkers.excuses import blame_machine
@@ -39,7 +42,7 @@ from tenfold.chaos.selftest.services.lock.checks.waits import measure_waits
 from tenfold.chaos.selftest.services.lock.guarantees import FENCED, GUARANTEE_OF, count_occasions
 from tenfold.chaos.selftest.services.lock.holds import HOLDER_FAULTS, Invariant, is_unanswered_end
 from tenfold.chaos.selftest.services.lock.pictures.page import draw_locks
-from tenfold.chaos.selftest.services.lock.pictures.report import DelayQuantiles, expiry_section
+from tenfold.chaos.selftest.services.lock.pictures.report import DelayQuantiles, expiry_section, plot_expiries
 from tenfold.chaos.selftest.services.lock.pictures.story import explain
 from tenfold.chaos.selftest.workloads.generic.clients import BACKGROUND_OPERATIONS
 
@@ -120,7 +123,7 @@ def check_history(history: History, path: Path, *, has_feed: bool = True) -> Che
     )
     result = _build_result(common, findings, faults, history, waits)
     summary = [*summary_figures(result), *_summary_rows(result)]
-    report_section = partial(expiry_section, findings.expiry_delays_ms, findings.orphaned_locks)
+    expiries = findings.expiry_delays_ms, findings.orphaned_locks
     return CheckResult(
         result,
         promise=GUARANTEE,
@@ -128,9 +131,9 @@ def check_history(history: History, path: Path, *, has_feed: bool = True) -> Che
         violations=violations,
         undecided=undecided,
         low_confidence_reasons=low_confidence,
-        sections=report_section,
+        sections=lambda page: [page_only(draw_locks(findings, history, page)), expiry_section(*expiries)],
+        write_plots=partial(plot_expiries, *expiries),
         lost_writes=registers.lost_writes,
-        page_sections=partial(draw_locks, findings, history),
         witnesses=lambda: [*witnesses, *(witness._replace(guarantee=FENCED.name) for witness in registers.witnesses())],
         guarantees=_assess(findings, [*witnesses, *register_violations], questions),
         situations={Situation.LEASE_EXPIRED: len(findings.expiries)},

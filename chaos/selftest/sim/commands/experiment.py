@@ -5,12 +5,13 @@ from pathlib import Path
 
 import msgspec
 
+from tenfold.chaos.base.report.terminal import render_text
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.nemesis.entry import Entry
 from tenfold.chaos.selftest.checkers.timeline import describe_ineffective
 from tenfold.chaos.selftest.experiment_file import ExperimentFile
-from tenfold.chaos.selftest.report.timeline_table import timeline_lines
-from tenfold.chaos.selftest.report.zones import zone_lines
+from tenfold.chaos.selftest.report.timeline_table import timeline_section
+from tenfold.chaos.selftest.report.zones import zones_section
 from tenfold.chaos.selftest.sim.case import Case, JsonObject
 from tenfold.chaos.selftest.sim.commands.report import RunReport
 from tenfold.chaos.selftest.sim.faults.schedule import ALL_KINDS, GROUPS
@@ -76,8 +77,9 @@ class ExperimentReport(RunReport):
     def _remarks(self, *, verbose: bool) -> list[list[str]]:
         shown = self._shown_seed()
         limit = len(shown.timeline) if verbose else TIMELINE_FAULTS_MAX
-        timeline = timeline_lines(shown.timeline, f"timeline of seed {shown.seed}", limit)
-        return [*super()._remarks(verbose=verbose), zone_lines(shown.zones), list(filter(None, timeline))]
+        timeline = timeline_section(shown.timeline, limit, f"Timeline of seed {shown.seed}")
+        tables = render_text([zones_section(shown.zones), timeline])
+        return [*super()._remarks(verbose=verbose), tables.splitlines()]
 
     def _shown_seed(self) -> SeedResult:
         """Return the first seed that failed, or else the first."""

@@ -12,11 +12,12 @@ from collections.abc import Sequence
 
 import msgspec
 
+from tenfold.chaos.base.report.terminal import render_text
 from tenfold.chaos.base.verdicts import Verdict, worst_verdict
 from tenfold.chaos.designs.workload.checker import ASSERTIONS, LINEARIZABLE
 from tenfold.chaos.designs.workload.evidence import Evidence
 from tenfold.chaos.selftest.checkers.guarantees import MOST_TELLING_FIRST, Assessment, GuaranteeResult
-from tenfold.chaos.selftest.report.guarantee_table import guarantee_lines, is_open_or_violated
+from tenfold.chaos.selftest.report.guarantee_table import guarantee_table, is_open_or_violated
 from tenfold.chaos.selftest.report.services import WORKLOAD_FILE, count_results, service_of
 from tenfold.chaos.selftest.sim.case import Case, ExpectedOutcome, JsonObject, reproduce_command
 from tenfold.chaos.selftest.sim.commands.results import ResultDirectory
@@ -204,7 +205,7 @@ class RunReport:
         """Return the guarantees. Unless `verbose`, those of Tenfold are only counted if they raise no question."""
         rows = self._guarantees()
         shown = [row for row in rows if verbose or service_of(row.name) == WORKLOAD_FILE or self._raises_question(row)]
-        lines = guarantee_lines(shown) if shown else []
+        lines = render_text(guarantee_table(shown)).splitlines()
         if others := [row for row in rows if row not in shown]:
             label = "other guarantees" if shown else "guarantees"
             lines.append(f"{label}: {count_results(others)}; --verbose lists them")

@@ -12,13 +12,12 @@ from typing import NamedTuple
 import msgspec
 
 from tenfold.chaos.base.report.markup import element, format_count, section
-from tenfold.chaos.base.report.page import Page
 from tenfold.chaos.base.run_directory import to_directory_name
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.designs.workload.checker import check_and_draw
 from tenfold.chaos.selftest.checkers.result import CheckResult, Witness
 from tenfold.chaos.selftest.history import History, parse_history
-from tenfold.chaos.selftest.report.experiment_page import workload_file_heading
+from tenfold.chaos.selftest.report.experiment_page import build_workload_report
 from tenfold.chaos.selftest.report.summary import story_lines
 from tenfold.chaos.selftest.sim import case as cases
 from tenfold.chaos.selftest.sim.case import Case, JsonObject
@@ -158,8 +157,5 @@ def _draw(path: Path, case: Case, result: SeedResult, command: str) -> None:
     elif check.result.verdict != result.verdict:
         check = check.with_findings([], result.reasons[:1], lost=0)
     subject = f"Simulation · workload {Path(case.options.workload).name} · seed {result.seed}"
-    heading = workload_file_heading(subject, check)
-    findings = section("Findings", "", element("ul", [element("li", line) for line in check.violations]))
     replay = section("Replay this run", "The same file gives the same history.", element("pre", command))
-    page = Page(history.end_ns / 1e9, [])
-    page.write(path, heading, [findings if check.violations else None, *check.page_sections(page), replay])
+    build_workload_report(subject, history, check, replay).write_page(path)

@@ -26,7 +26,7 @@ from dataclasses import replace
 from functools import cache
 from pathlib import Path
 
-from tenfold.chaos.base.report.clock import shown_s
+from tenfold.chaos.base.report.clock import format_instant
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.selftest.checkers.excuses import (
     SECOND_NS,
@@ -197,7 +197,7 @@ def _describe_failure(operation: Operation, route_changes: list[Operation]) -> s
         remark = "; a GET must succeed even during a fault"
     else:
         remark = ", although no fault of its node or service explains it"
-    return f"{shown_s(operation.done_ns):.2f} s: {operation.f} {operation.key}{service} {outcome}; {timing}{remark}"
+    return f"{format_instant(operation.done_ns, 2)}: {operation.f} {operation.key}{service} {outcome}; {timing}{remark}"
 
 
 def _find_repeated_posts(posts: list[Operation], serves: list[Operation]) -> Iterator[Witness]:
@@ -243,5 +243,7 @@ def _find_stale_routing(gets: list[Operation], route_changes: list[Operation]) -
         listed_services = {service for change in recent for service in str(change.value).split()}
         if get.value not in listed_services:
             oldest_candidate = candidates[:1]  # empty if there was no change
-            text = f"{shown_s(get.done_ns):.2f} s: get {get.key} was answered by {get.value}, which had left the route"
+            text = (
+                f"{format_instant(get.done_ns, 2)}: get {get.key} was answered by {get.value}, which had left the route"
+            )
             yield get, Witness(text, [*oldest_candidate, get])

@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from tenfold.chaos.base.report.clock import shown_s
+from tenfold.chaos.base.report.clock import format_instant
 from tenfold.chaos.selftest.checkers.confidence import RUN_LONGER
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.checkers.occasions import ADD_KILLS, NodeFaults
@@ -259,4 +259,4 @@ def _low_confidence_reasons(jobs_per_queue: Counter[str], hold_count: int) -> It
 
 
 def _format_seconds(time_ns: int) -> str:
-    return f"{shown_s(time_ns):.3f} s"
+    return format_instant(time_ns, 3)

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
-from tenfold.chaos.base.report.clock import shown_s
+from tenfold.chaos.base.report.clock import format_instant
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.selftest.checkers.excuses import Excuses, blame_machine
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
@@ -45,7 +45,7 @@ def check_history(history: History, path: Path) -> CheckResult:
     for last_seen, miss in _find_losses(history):
         if excuses.has_node_fault(Effect.STOPS | Effect.PARTITIONS, last_seen.invoked_ns, miss.done_ns):
             continue
-        period = f"between {shown_s(last_seen.invoked_ns):.2f} s and {shown_s(miss.done_ns):.2f} s"
+        period = f"between {format_instant(last_seen.invoked_ns, 2)} and {format_instant(miss.done_ns, 2)}"
         text = f"item {miss.key} was lost {period}"
         span_ns = (last_seen.invoked_ns, miss.done_ns)
         if clip_intervals(stalls, *span_ns) or excuses.with_all_lag.has_node_fault(

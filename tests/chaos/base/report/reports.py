@@ -2,12 +2,14 @@
 
 import json
 import re
+from dataclasses import replace
 from html.parser import HTMLParser
 
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
+from tenfold.chaos.selftest.checkers.fault_periods import find_reported_faults
 from tenfold.chaos.selftest.checkers.register import check_registers
 from tenfold.chaos.selftest.history import NEMESIS, Event, History, make_header
-from tenfold.chaos.selftest.report.experiment_page import write_experiment_report
+from tenfold.chaos.selftest.report.experiment_page import write_reports
 from tenfold.cluster.telemetry.samples import NodeSample, NodeState, Sample, ShardSample, Traffic
 from tests.chaos.selftest.checkers.register_histories import parse_story
 
@@ -70,6 +72,11 @@ def write_experiment(directory, history):
     timeline = ClusterTimeline(START_S)
     for cluster_sample in SAMPLES:
         timeline.add(cluster_sample)
-    path = directory / "report.html"
-    write_experiment_report(path, history, check_registers(history, directory / "history.jsonl"), timeline)
-    return ReportReader(path)
+    check = replace(check_registers(history, directory / "history.jsonl"), faults=find_reported_faults(history))
+    return write_both(directory, history, check, timeline)
+
+
+def write_both(directory, history, check, timeline=None):
+    """Write report.md and report.html, and return a reader of the latter."""
+    write_reports(directory, history, check, timeline or ClusterTimeline(), print)
+    return ReportReader(directory / "report.html")

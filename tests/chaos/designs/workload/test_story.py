@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
 from tenfold.chaos.base.report.page import Page, render
 from tenfold.chaos.designs.models.page import WORDINGS
 from tenfold.chaos.designs.workload.accesses import find_accesses
@@ -15,8 +14,8 @@ from tenfold.chaos.designs.workload.checker import check_history
 from tenfold.chaos.designs.workload.values import show_value
 from tenfold.chaos.nemesis.faults.clients import FAULTS_OF_CLIENTS
 from tenfold.chaos.selftest.history import PROGRAM, AssertionFacts, Recorder, RequestFacts, make_header, parse_history
-from tenfold.chaos.selftest.report.experiment_page import write_experiment_report
 from tenfold.client.queue.operations import Message
+from tests.chaos.base.report.reports import write_both
 
 
 class Script:
@@ -210,7 +209,7 @@ def test_the_page_marks_the_named_value_and_no_longer_one():
     script = Script()
     script.call(1, 1, "kv.put", 1, key="seat/1", value="<b>seat/10")
     script.fail("twice: seat/1")
-    page = render(script.check.page_sections(Page(1, [])))
+    page = render(script.check.sections(Page(1, [])))
     assert re.findall("<mark>(.*?)</mark>", page) == ["seat/1"] * 2 and "<b>seat" not in page
 
 
@@ -219,7 +218,7 @@ def test_the_page_has_the_story_and_the_code_as_text():
     script.recorder.record(PROGRAM, "info", "source", key="a.py", value=f"code = {markup}")
     script.call(1, 1, "kv.get", markup, key=markup)
     story = script.fail(markup, client=1)
-    page = render(script.check.page_sections(Page(1, [])))
+    page = render(script.check.sections(Page(1, [])))
     assert "<img" not in page and html.escape(f"code = {markup}") in page
     assert all(html.escape(sentence) in page for sentence in story.splitlines())
 
@@ -228,7 +227,7 @@ def test_the_heading_of_a_real_run_names_the_assertion_and_does_not_blame_the_cl
     script = Script()
     script.call(1, 1, "kv.get", None, key="k")
     script.fail("gone", client=1)
-    write_experiment_report(tmp_path / "report.html", script.history, script.check, ClusterTimeline())
+    write_both(tmp_path, script.history, script.check)
     page = (tmp_path / "report.html").read_text()
     assert "An assertion failed at a.py:9" in page and "0 of nodes, 0 of clients" in page
     assert "A guarantee was broken" not in page and "Acknowledged writes" not in page

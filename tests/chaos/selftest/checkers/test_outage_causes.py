@@ -4,17 +4,15 @@ import json
 
 import pytest
 
-from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
 from tenfold.chaos.cli import app
 from tenfold.chaos.selftest.checkers.outage_causes import explain_outages
 from tenfold.chaos.selftest.checkers.shard_health import assess_shard
 from tenfold.chaos.selftest.history import CLUSTER, NEMESIS, Event, History, LockFacts, Operation, Recorder, make_header
-from tenfold.chaos.selftest.report.experiment_page import write_experiment_report
 from tenfold.chaos.selftest.report.outage_lines import outage_lines
 from tenfold.chaos.selftest.report.summary import format_summary
 from tenfold.chaos.selftest.verdict import check_history
 from tenfold.client.cli.output import run_app
-from tests.chaos.base.report.reports import ReportReader
+from tests.chaos.base.report.reports import ReportReader, write_both
 
 NODES = ["n1", "n2", "n3", "n4", "n5"]
 THREE = {"1": ["n1", "n2", "n3"], "2": ["n1", "n4", "n5"]}
@@ -240,10 +238,10 @@ def test_unexplained_outages_do_not_hide_those_of_faults():
 def test_the_terminal_and_the_page_begin_with_the_settings_and_the_cause(tmp_path):
     run = two_kills(zones=["a", "b"], topology={"round_trips": [{"zone": "a", "other": "b", "ms": 30}]})
     check = check_history(run, tmp_path)
-    write_experiment_report(tmp_path / "report.html", run, check, ClusterTimeline())
+    write_both(tmp_path, run, check)
     top = ReportReader(tmp_path / "report.html").text.partition("What the clients experienced")[0]
-    assert "Kill of n1 and n2 at 2.0 s for 8.0 s." in top and "Summary" not in top
-    assert "faults of nodes         1 kill" in format_summary(check) and check.result.faults == 1
+    assert "kill of n1 and n2 at 2.0 s for 8.0 s" in top and "Services" not in top
+    assert "faults of nodes         kill of n1 and n2" in format_summary(check) and check.result.faults == 1
     for text in (format_summary(check), top):
         assert "5 nodes, 3 replicas, 2 shards, zones a b, round trips a:b=30ms, election timeout 1 s" in text
         assert "shard 1 had no majority for 8.4 s, because n1 and n2 were down" in text

@@ -3,13 +3,12 @@
 import pytest
 from msgspec import structs
 
-from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
 from tenfold.chaos.selftest.checkers.outage_causes import explain_outages
 from tenfold.chaos.selftest.checkers.outages import find_outages, measure_silences
 from tenfold.chaos.selftest.history import PROCESSES_PER_WORKER, Event, History, Operation, make_header
-from tenfold.chaos.selftest.report.experiment_page import write_experiment_report
-from tenfold.chaos.selftest.report.summary import format_summary, write_report
+from tenfold.chaos.selftest.report.summary import format_summary
 from tenfold.chaos.selftest.verdict import check_history
+from tests.chaos.base.report.reports import write_both
 
 MS = 1_000_000
 
@@ -54,8 +53,7 @@ def test_a_renewal_that_its_client_has_dropped_begins_no_wait(error, longest_ms)
 def test_every_output_has_the_same_longest_outage(tmp_path):
     history = history_with_a_kill([(0, 10), (110, 900)])
     check = check_history(history, tmp_path)
-    write_report(tmp_path / "report.md", history, check, print)
-    write_experiment_report(tmp_path / "report.html", history, check, ClusterTimeline())
+    write_both(tmp_path, history, check)
     assert check.result.max_unavailable_ms == 790
     assert "longest outage          790 ms" in format_summary(check)
     assert "| kill n1 | 790 ms | shard 1 |" in (tmp_path / "report.md").read_text()
@@ -105,8 +103,7 @@ def test_a_request_that_meets_a_fault_of_its_own_process_is_no_outage(fault, tar
 def test_both_reports_say_what_a_fault_means(tmp_path):
     history = history_with_a_kill([(0, 10), (110, 900)])
     check = check_history(history, tmp_path)
-    write_report(tmp_path / "report.md", history, check, print)
-    write_experiment_report(tmp_path / "report.html", history, check, ClusterTimeline())
+    write_both(tmp_path, history, check)
     for name in ("report.md", "report.html"):
         assert "The node was killed with SIGKILL." in (tmp_path / name).read_text()
 

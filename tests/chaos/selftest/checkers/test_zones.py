@@ -5,12 +5,13 @@ import io
 import msgspec
 
 from tenfold.chaos.base.outage import headline_outages
-from tenfold.chaos.base.report.page import Page, render
+from tenfold.chaos.base.report.page import render
+from tenfold.chaos.base.report.terminal import render_text
 from tenfold.chaos.selftest.checkers.outage_causes import explain_outages
 from tenfold.chaos.selftest.checkers.timeline import LockWait, WaitOutcome
 from tenfold.chaos.selftest.checkers.zones import ZONE_WRITE, measure_zones
 from tenfold.chaos.selftest.history import CLUSTER, NEMESIS, Recorder, make_header, parse_history
-from tenfold.chaos.selftest.report.zones import zone_lines, zones_markdown, zones_section
+from tenfold.chaos.selftest.report.zones import zones_section
 from tenfold.cluster.topology import parse_topology
 
 ZONES = {"n1": "a", "n2": "b", "n3": "<c>", "n4": "a"}
@@ -83,9 +84,9 @@ def test_the_reports_show_a_zone_that_was_cut_off():
     wait = LockWait(None, "partition-holder", 5.02, "holder-3", "x", 1, 2000, WaitOutcome.PASSED_ON, 3400, zone="a")
     zones = measure_zones(history, [msgspec.structs.replace(wait, late_write_refused=True)])
     assert zones["a"].losses[0].longest_wait_ms == 5000
-    page = render(zones_section(Page(11, []), history, zones))
+    page = render(zones_section(zones))
     assert "<c>" not in page and "a to b 2 ms" in page and "74 ms (70)" in page and ">fails<" in page
-    for text in (page, "\n".join(zone_lines(zones)), "\n".join(zones_markdown(zones))):
+    for text in (page, render_text(zones_section(zones))):
         assert all(cell in text for cell in ("35 ms (32)", "a cut off", "0 of 1 ok", "within 3.4 s", "refused"))
 
 

@@ -10,9 +10,7 @@ from tenfold.chaos.selftest.checkers.outages import find_outages
 from tenfold.chaos.selftest.checkers.register import check_registers
 from tenfold.chaos.selftest.checkers.result import Witness
 from tenfold.chaos.selftest.history import Event, History, Operation, make_header
-from tenfold.chaos.selftest.report.experiment_page import write_experiment_report
 from tenfold.chaos.selftest.report.operation_series import POINTS_MAX, client_series
-from tenfold.chaos.selftest.report.summary import write_report
 from tenfold.cluster.telemetry.events import LEADER_ELECTED, create_event
 from tests.chaos.base.report.reports import (
     HOSTILE,
@@ -22,6 +20,7 @@ from tests.chaos.base.report.reports import (
     register_history,
     sample,
     step,
+    write_both,
     write_experiment,
 )
 
@@ -35,9 +34,12 @@ def request(start_s, end_s, outcome="ok", shard=1):
 @pytest.mark.parametrize(
     ("story", "verdict"),
     [
-        ("0-1 put a 1 | 2-3 get a 1 final", "✓Passed. Every key is linearizable, and no acknowledged write was lost."),
-        ("0-1 put a 1", "?Inconclusive. No violation was found"),
-        (STALE_READ, "✕Violation. Key k is not linearizable."),
+        (
+            "0-1 put a 1 | 2-3 get a 1 final",
+            "✓Verdict: ok. Every key is linearizable, and no acknowledged write was lost.",
+        ),
+        ("0-1 put a 1", "?Verdict: unknown. No violation was found"),
+        (STALE_READ, "✕Verdict: violation. Key k is not linearizable."),
     ],
 )
 def test_the_verdict_comes_first(tmp_path, story, verdict):
@@ -73,7 +75,7 @@ def test_the_page_accounts_for_every_lost_write(tmp_path, final_read, lost_by_pr
     history = register_history(f"0-1 put a 1 | 2-3 put b 2 | 8-9 get {final_read} final")
     witnesses = [Witness("a counter went back")] * lost_by_probes
     check = check_registers(history, tmp_path / "history.jsonl").with_findings(witnesses, [], lost=lost_by_probes)
-    write_experiment_report(tmp_path / "report.html", history, check, ClusterTimeline(START_S))
+    write_both(tmp_path, history, check)
     text = ReportReader(tmp_path / "report.html").text
     parts = r"Lost writes|Every lost write|\d+ lost writes? cannot be drawn|The lost writes in the chart"
     assert re.findall(parts, text) == expected_parts
@@ -89,14 +91,13 @@ def test_a_key_stays_text_in_markdown(tmp_path):
     history = register_history(STALE_READ + " | 14-15 get a 1 final", key="<b>\n# [x](y) | `z`")
     history.operations[0].value = history.operations[1].value = "a\n```\n# heading"
     history.operations[4].value = history.operations[7].value = history.operations[0].value
-    write_report(tmp_path / "report.md", history, check_registers(history, tmp_path / "history.jsonl"), print)
+    write_both(tmp_path, history, check_registers(history, tmp_path / "history.jsonl"))
     text = (tmp_path / "report.md").read_text()
-    assert r"## Key &lt;b>\\n# [x]\(y) \| \`z\` is not linearizable" in text and "<b>" not in text
-    assert [line for line in text.splitlines() if line.startswith(("# ", "```"))] == [
-        "# Verdict: violation",
-        "```text",
-        "```",
-    ]
+    assert r"### Key &lt;b>\\n# [x]\(y) \| \`z\` is not linearizable" in text
+    outside_listings = re.sub(r"(?ms)^(`{3,})text$.*?^\1$", "", text)
+    assert (
+        re.findall(r"(?m)^(?:# |```).*", outside_listings) == ["# Verdict: violation"] and "<b>" not in outside_listings
+    )
 
 
 def test_a_fault_lasts_until_it_is_undone():

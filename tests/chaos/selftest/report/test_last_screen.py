@@ -7,7 +7,6 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
 from tenfold.chaos.nemesis.faults.disk import WIPED_NOTE
 from tenfold.chaos.selftest.checkers.disturbances import Disturbances
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
@@ -17,13 +16,12 @@ from tenfold.chaos.selftest.checkers.timeline import TimedFault
 from tenfold.chaos.selftest.history import CLUSTER, INTERRUPTED, NEMESIS, Event
 from tenfold.chaos.selftest.overlaps import withdraw_overlapping
 from tenfold.chaos.selftest.report.cases import find_case
-from tenfold.chaos.selftest.report.experiment_page import write_experiment_report
 from tenfold.chaos.selftest.report.guarantee_table import undecided_lines
 from tenfold.chaos.selftest.report.node_faults import count_faults, describe_preceding_faults
-from tenfold.chaos.selftest.report.summary import SCREEN_LINES, format_summary
+from tenfold.chaos.selftest.report.summary import format_summary
 from tenfold.chaos.selftest.report.violations import explain_violations
 from tenfold.chaos.selftest.verdict import check_history, claiming_only_exercised
-from tests.chaos.base.report.reports import ReportReader, register_history, step
+from tests.chaos.base.report.reports import ReportReader, register_history, step, write_both
 
 SECOND = 10**9
 KEPT = "0-1 put a 1 | 8-9 get a 1 final"
@@ -72,7 +70,7 @@ def test_a_run_that_passes_fits_the_screen_however_long_its_timeline_is(services
     held = [Assessment(f"{service}-{name}", GuaranteeResult.HELD, 1, "") for service in services for name in "abc"]
     timeline = [TimedFault(0, "kill", "n1", ["n1"], second, second + 1, second) for second in range(100)]
     check = replace(check_of(KEPT), guarantees=held, timeline=timeline, low_confidence_reasons=["few faults"] * 9)
-    assert len(last_screen(check).splitlines()) == SCREEN_LINES and "kill n1 at 0.0 s" in last_screen(check)
+    assert len(last_screen(check).splitlines()) <= 40 and re.search(r"0\.0 s +1\.0 s +kill n1", last_screen(check))
 
 
 def snapshot(node, shard, second):
@@ -191,7 +189,7 @@ def test_the_stories_of_one_bug_do_not_displace_that_of_another():
         *(witness("kv-fault-transparent", f"kv{number}") for number in range(12)),
         witness("lock-fair", "lock"),
     ]
-    details = format_summary(check_of(KEPT).with_findings(witnesses, [], lost=0), verbose=True).partition("verdict")[0]
+    details = format_summary(check_of(KEPT).with_findings(witnesses, [], lost=0), verbose=True).partition("Stories")[2]
     assert details.index("await kv0()") < details.index("await lock()") < details.index("await kv1()")
 
 
@@ -227,7 +225,7 @@ def test_a_story_has_only_the_faults_and_the_changes_of_leader_of_its_shard():
 def test_a_story_says_so_if_the_bug_showed_without_a_fault(cases, sentence):
     witnesses = [Witness("wrong", guarantee="kv-scan", **case) for case in cases]
     screen = last_screen(on_two_shards(history_of(KEPT)).with_findings(witnesses, [], lost=0))
-    assert sentence in screen and "kill of n1" not in screen
+    assert sentence in screen and "kill of n1" not in screen.partition("Violations")[2]
 
 
 def test_rows_that_a_violation_has_left_undecided_share_a_line():
@@ -274,15 +272,13 @@ def test_the_faults_before_a_violation(since_s, seen_s, ending):
     assert describe_preceding_faults([kill, pause], since_s and since_s * SECOND, seen_s * SECOND).endswith(ending)
 
 
-def test_the_page_opens_with_the_clients_the_summary_the_faults_of_nodes_and_folded_guarantees(tmp_path):
-    write_experiment_report(tmp_path / "report.html", history_of(LOST), check_of(LOST), ClusterTimeline())
+def test_the_page_opens_with_the_violation_the_clients_and_the_faults_of_nodes(tmp_path):
+    write_both(tmp_path, history_of(LOST), check_of(LOST))
     report = ReportReader(tmp_path / "report.html")
-    titles = ["What the clients experienced", "Summary", "Outages", "Faults of the nodes", "Guarantees"]
+    titles = ["Violations", "What the clients experienced", "Faults of the nodes", "Lost writes", "The proof"]
     assert re.findall("<h2>(.*?)</h2>", report.source)[:5] == titles
-    top = report.text.partition(titles[0])[0]
-    assert re.search(
-        r"Data1 of \d+ acknowledged writes was lost\.Violationkv-durable was violated.*after the kill", top
-    )
+    top = report.text.partition(titles[1])[0]
+    assert re.search(r"(?s)Acknowledged writes2, 1 lost.*Violationskv-durable was violated.*after the kill", top)
     lanes = {lane["label"]: [bar["label"] for bar in lane["spans"]] for lane in report.data["charts"][3]["lanes"]}
     assert lanes == {"n1": ["kill"], "n2": ["blob file corruption"], "n3": []}
     assert "holder" not in str(report.data)
@@ -291,6 +287,6 @@ def test_the_page_opens_with_the_clients_the_summary_the_faults_of_nodes_and_fol
 
 def test_the_count_of_faults_names_lost_disks_and_changes_of_the_members():
     steps = [("kill", ""), ("kill", "its disk is deleted"), ("refill", ""), ("add", ""), ("kill", "permanently")]
-    steps += [("remove", ""), ("drain", ""), ("remove", ""), ("kill-holder", "")]
+    steps += [("remove", ""), ("drain", ""), ("remove", "")]
     counted = count_faults([FaultPeriod(kind, "n1", note, 0, SECOND) for kind, note in steps])
     assert counted == "1 kill, 1 wiped disk, 1 cluster expansion, 1 destroyed node, 2 node removals, 1 drain"

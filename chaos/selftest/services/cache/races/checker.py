@@ -19,7 +19,7 @@ from itertools import islice, pairwise
 from pathlib import Path
 from typing import NamedTuple
 
-from tenfold.chaos.base.report.clock import shown_s
+from tenfold.chaos.base.report.clock import format_instant
 from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.checkers.occasions import ANY_EFFECT, NodeFaults
@@ -181,7 +181,7 @@ def _describe(operation: Operation) -> str:
         action += " through the native protocol"
     if operation.argument == IN_TRANSACTION:
         action += " in a transaction"
-    return f"{action} at {shown_s(operation.invoked_ns):.3f} s"
+    return f"{action} at {format_instant(operation.invoked_ns, 3)}"
 
 
 def _find_unwritten(succeeded: Sequence[Operation]) -> Iterator[Witness]:

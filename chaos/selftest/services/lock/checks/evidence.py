@@ -26,7 +26,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, pairwise
 
-from tenfold.chaos.base.report.clock import shown_s
+from tenfold.chaos.base.report.clock import format_instant, shown_s
 from tenfold.chaos.selftest.checkers.excuses import blame_machine
 from tenfold.chaos.selftest.checkers.result import Witness
 from tenfold.chaos.selftest.history import NEVER_NS, Event, History, Operation
@@ -467,4 +467,4 @@ def _release_index(give_up: Operation) -> int:
 
 
 def _format_moment(time_ns: float) -> str:
-    return f"{shown_s(time_ns) * 1000:.1f} ms"
+    return f"{shown_s(time_ns) * 1000:.1f} ms" if shown_s(time_ns) >= 0 else format_instant(time_ns, 4)

@@ -1,18 +1,20 @@
 """The output of `chaos check` and the report for a lock history."""
 
 import json
+import re
 import sys
 from pathlib import Path
 
 import pytest
 
 from tenfold.chaos.base.report.plots import NO_PLOT
+from tenfold.chaos.base.report.terminal import render_text
 from tenfold.chaos.cli import app
 from tenfold.chaos.selftest.checkers.result import Result
 from tenfold.chaos.selftest.history import read_history
 from tenfold.chaos.selftest.services.lock.checker import check_history
 from tenfold.chaos.selftest.services.lock.checks.killed_holders import OrphanedLock
-from tenfold.chaos.selftest.services.lock.pictures.report import expiry_section
+from tenfold.chaos.selftest.services.lock.pictures.report import expiry_section, plot_expiries
 from tenfold.client.cli.output import run_app
 from tests.chaos.selftest.services.lock.script import Script
 
@@ -67,13 +69,13 @@ def test_the_verdict(
 def test_the_report_has_a_plot_if_matplotlib_is_installed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     orphans = [OrphanedLock("holder-1", "l", 500, float(ms), ms > 3, 0, 0, 0, 500) for ms in range(6)]
     warnings: list[str] = []
-    page = "\n".join(expiry_section([1.0], orphans, tmp_path, warnings.append))
-    assert not warnings and "(expiry.svg)" in page and "without failover | 2 |" in page
+    plot_expiries([1.0], orphans, tmp_path, warnings.append)
+    assert not warnings and re.search("without failover +2 ", render_text(expiry_section([1.0], orphans)))
     svg = (tmp_path / "expiry.svg").read_text()
     assert "<svg" in svg and svg.count("LineCollection") + svg.count("line2d") > 4
     monkeypatch.setitem(sys.modules, "matplotlib", None)
-    page = "\n".join(expiry_section([1.0], orphans, tmp_path, warnings.append))
-    assert warnings == [NO_PLOT] and "killed holders" in page and "expiry.svg" not in page
+    plot_expiries([1.0], orphans, tmp_path, warnings.append)
+    assert warnings == [NO_PLOT]
 
 
 @pytest.mark.parametrize(

@@ -5,11 +5,10 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
 from tenfold.chaos.selftest.history import parse_history
-from tenfold.chaos.selftest.report.experiment_page import write_experiment_report
-from tenfold.chaos.selftest.report.summary import format_summary, write_report
+from tenfold.chaos.selftest.report.summary import format_summary
 from tenfold.chaos.selftest.verdict import check_history
+from tests.chaos.base.report.reports import write_both
 from tests.chaos.selftest.services.lock.script import Script
 
 HOLDS = "leads n1 1; holder 5; take A 5 {}; 300 renew A; holder 0; 500 next:ask B"
@@ -99,8 +98,7 @@ def test_a_holder_without_a_lock_leaves_the_run_undecided():
 
 def test_the_terminal_and_both_reports_show_the_parts(tmp_path):
     history, check = check_of(KILLED, FAILOVER, passes_at(2530))
-    write_report(tmp_path / "report.md", history, check, print)
-    write_experiment_report(tmp_path / "report.html", history, check, ClusterTimeline())
+    write_both(tmp_path, history, check)
     screen = "\n".join(format_summary(check).splitlines()[-38:])
     for text in (screen, *(path.read_text() for path in tmp_path.glob("report.*"))):
         assert all(cell in text for cell in ("2.05 s", "0.80 s of 1 s", "1.20 s", "leader n1 to n2"))

@@ -17,9 +17,9 @@ from tenfold.chaos.selftest.checkers.register import check_registers
 from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.experiment import phases
 from tenfold.chaos.selftest.history import History, Recorder, make_header, read_history
-from tenfold.chaos.selftest.report import summary
 from tenfold.chaos.selftest.workloads.generic.register import UNKNOWN_WRITES_MAX, RegisterOptions, RegisterWorkload
 from tenfold.cluster.ring.ring import shard_of
+from tests.chaos.base.report.reports import write_both
 from tests.chaos.nemesis.fake_cluster import FakeCluster
 from tests.chaos.selftest.workloads.generic.fake_stores import (
     AcknowledgesTooEarly,
@@ -41,7 +41,7 @@ class Run(NamedTuple):
     seconds: float
 
     def page(self, directory):
-        summary.write_report(directory / "report.md", self.history, self.check, print)
+        write_both(directory, self.history, self.check)
         return (directory / "report.md").read_text()
 
 
@@ -100,7 +100,7 @@ async def test_a_correct_store_passes(tmp_path):
 @pytest.mark.parametrize(
     ("store", "verdict", "expected_texts"),
     [
-        (DeposedLeader, Verdict.VIOLATION, ["is not linearizable", "```text", "get by process"]),
+        (DeposedLeader, Verdict.VIOLATION, ["is not linearizable", "## The proof", "| get |"]),
         (ForgetsSessions, Verdict.VIOLATION, ["took effect twice"]),
         (AcknowledgesTooEarly, Verdict.VIOLATION, ["## Lost writes", "lost: "]),
         (Unreachable, Verdict.UNKNOWN, ["undecided: ", "no final read was answered"]),
@@ -111,7 +111,7 @@ async def test_a_broken_store_is_found_and_explained_in_the_report(tmp_path, sto
     assert outcome.check.result.verdict is verdict
     assert (outcome.check.result.acknowledged_lost >= 2) is (store is AcknowledgesTooEarly)
     page = outcome.page(tmp_path)
-    assert page.startswith(f"# Verdict: {verdict}") and f"`tenfold chaos check {tmp_path / 'h.jsonl'}`" in page
+    assert page.startswith(f"# Verdict: {verdict}") and f"tenfold chaos check {tmp_path / 'h.jsonl'}\n" in page
     assert not [line for line in expected_texts if line not in page]
     assert all(proof.count("\n") < 20 for proof in page.split("```")[1::2]), "few operations prove it"
 
