@@ -7,7 +7,6 @@ other programs. The load average would not tell that: it also counts the run its
 import time
 from collections.abc import Callable
 
-from tenfold.chaos.base.report.page import Heading
 from tenfold.client.cli.output import note
 
 BUSY_SHARE = 0.25
@@ -50,8 +49,3 @@ def check_host() -> float:
     if share >= BUSY_SHARE:
         note(f"bench: warning: the host is busy: other programs take {share:.0%} of its CPU time")
     return share
-
-
-def add_warning(heading: Heading, warning: str) -> Heading:
-    """Return the heading of a page with `warning` as its first note, unless that is empty."""
-    return heading._replace(tone="warning", notes=[warning, *heading.notes]) if warning else heading

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from importlib.metadata import version
 from pathlib import Path
-from typing import Annotated, Protocol
+from typing import Annotated
 
 import msgspec
 import typer
@@ -20,7 +20,12 @@ from tenfold.bench.harness.folders import POINTS_CSV, create_run_folder, write_p
 from tenfold.bench.harness.points import POINT_INDEX, PointIndex, every_field, list_points
 from tenfold.bench.harness.points import Document as Document
 from tenfold.bench.harness.targets import Target, describe_missed, render_targets
-from tenfold.bench.harness.text import Block, render_blocks
+from tenfold.chaos.base.report.document import Document as ReportDocument
+from tenfold.chaos.base.report.markup import (
+    Block,
+    Detail,
+)
+from tenfold.chaos.base.report.terminal import render_text
 from tenfold.client.cli.output import Exit, Output, fail, note
 from tenfold.cluster.cgroups import usable_cores, usable_memory
 
@@ -42,26 +47,18 @@ DEFAULT_OUT = Path("build/bench")
 INTERRUPTED = "bench: interrupted; cleaning up"
 
 
-class PageWriter(Protocol):
-    def __call__(self, path: Path, *, host_warning: str) -> None:
-        """Write an HTML page to `path`. It shows `host_warning` unless that is empty."""
-
-
 @dataclass(frozen=True, slots=True)
 class Report:
-    """The result of the benchmark `name`: the `fields` of NAME.json, the `text` of NAME.txt, a page and points."""
+    """The result of the benchmark `name`: the `fields` of NAME.json, the `content` of NAME.txt, and points."""
 
     name: str
     fields: Document
-    text: list[Block]
-    summary: str = ""
-    """What the terminal shows, if the text is too long for it."""
+    content: ReportDocument | Sequence[str | Block]
+    """A document also becomes NAME.html, whose path is the field `page`. Strings are printed as they are."""
     points: PointIndex | None = None
     """Which fields have the figures for points.csv and `tenfold bench diff`. By default, every number is one."""
     targets: Sequence[Target] | None = None
     """They become the field `findings`, points, and the last table of the text. One that is missed is a failure."""
-    page: PageWriter | None = None
-    """Writes NAME.html to the given path, which becomes the field `page`."""
     plots: Mapping[str, Callable[[Path], bool]] = field(default_factory=dict)
     """By file name, a function that draws the plot. It returns False if matplotlib is missing."""
     failure: str = ""
@@ -84,30 +81,38 @@ class Report:
         json_path, text_path, page_path = (directory / f"{self.name}.{suffix}" for suffix in ("json", "txt", "html"))
         description = _describe_run(output, finished_at, folder, other_programs)
         document = {"benchmark": self.name, **description, **self._results(page_path)}
-        text = render_blocks([*self.text, render_targets(self.targets) if self.targets else ""])
         json_path.write_text(json.dumps(document, indent=2) + "\n", encoding="utf-8")
-        text_path.write_text(render_blocks([host_warning, text]) + "\n", encoding="utf-8")
+        text_path.write_text(self.to_text(Detail.TEXT, host_warning) + "\n", encoding="utf-8")
         paths = [json_path, text_path]
-        if self.page is not None:
-            self.page(page_path, host_warning=host_warning)
+        summary = self.to_text(Detail.SCREEN, host_warning)
+        if isinstance(self.content, ReportDocument):
+            self.content.with_warning(host_warning).write_page(page_path)
             paths.append(page_path)
+            summary += f"\n\nOpen {page_path} for the charts."
         paths += [directory / name for name, draw in self.plots.items() if draw(directory / name)]
         for path in paths:
             shutil.copy(path, folder)
         write_points(folder / POINTS_CSV, list_points(json.loads(json_path.read_bytes())))
         note(f"bench: wrote {', '.join(map(str, paths))}")
         note(f"bench: this run is kept in {folder}; compare it with another by `tenfold bench diff`")
-        output.report(document, self.summary or text)
-        if host_warning:
+        output.report(document, summary)
+        if host_warning and output.json_wanted:
             note(host_warning)
         if failure := self.failure or describe_missed(self.targets or ()):
             fail(Exit.FAILED, failure)
+
+    def to_text(self, detail: Detail, host_warning: str = "") -> str:
+        if isinstance(self.content, ReportDocument):
+            parts = [self.content.with_warning(host_warning).to_text(detail)]
+        else:
+            parts = [host_warning, *(part if isinstance(part, str) else render_text(part) for part in self.content)]
+        return "\n\n".join(filter(None, [*parts, render_targets(self.targets) if self.targets else ""]))
 
     def _results(self, page_path: Path) -> Document:
         results = dict(self.fields)
         if self.targets is not None:
             results["findings"] = [target.to_document() for target in self.targets]
-        if self.page is not None:
+        if isinstance(self.content, ReportDocument):
             results["page"] = str(page_path)
         results[POINT_INDEX] = msgspec.to_builtins(every_field(self.fields) if self.points is None else self.points)
         return results

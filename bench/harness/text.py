@@ -1,34 +1,12 @@
-"""The tables of reports, and the formats of their figures."""
+"""The formats of a benchmark's figures, and tables of the rows of its JSON."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from tenfold.bench.harness.points import Document
 from tenfold.bench.harness.ratios import Figure
 from tenfold.client.cli.output import render_table
 from tenfold.cluster.formats.counts import format_count
-
-
-class Table(NamedTuple):
-    """Figures that are formatted as text. The first column has the rows' labels."""
-
-    title: str
-    columns: Sequence[str]
-    rows: Sequence[Sequence[str]]
-
-
-Block = str | Table
-"""A paragraph or a table of a text report."""
-
-
-def render_blocks(blocks: Iterable[Block]) -> str:
-    """Return the blocks with a blank line between them. Empty paragraphs and titles are left out."""
-    return "\n\n".join(block if isinstance(block, str) else _render_with_title(block) for block in blocks if block)
-
-
-def _render_with_title(table: Table) -> str:
-    rows = render_table(table.columns, table.rows)
-    return f"{table.title}\n{rows}" if table.title else rows
 
 
 class Column(NamedTuple):

@@ -11,9 +11,12 @@ from typing import NamedTuple
 
 from tenfold.bench.harness.load import Figures
 from tenfold.bench.harness.report import Document
-from tenfold.bench.harness.text import Block, Table
 from tenfold.bench.studies.compare.bounds import REFERENCE_ROUNDS_MIN
 from tenfold.bench.studies.compare.comparisons import kafka, lock, minio, queue
+from tenfold.chaos.base.report.markup import (
+    Block,
+    table,
+)
 
 PARTS = ("etcd", "clients", "lock", "queue", "kafka", "minio", "cache")
 """The parts that measure the rows, which `--only services` selects."""
@@ -108,9 +111,8 @@ def _select(entries: Sequence[Document]) -> list[tuple[Row, Document]]:
     return [(row, by_name[row.name]) for row in ROWS if row.name in by_name]
 
 
-def tabulate_services(entries: Sequence[Document]) -> Table:
-    rows = [[row.service, row.peer, row.load, *_format_result(row, entry)] for row, entry in _select(entries)]
-    return Table("", COLUMNS, rows)
+def tabulate_services(entries: Sequence[Document]) -> list[list[str]]:
+    return [[row.service, row.peer, row.load, *_format_result(row, entry)] for row, entry in _select(entries)]
 
 
 def to_document(entries: Sequence[Document]) -> Document:
@@ -118,13 +120,13 @@ def to_document(entries: Sequence[Document]) -> Document:
     selected = _select(entries)
     return {
         "columns": COLUMNS,
-        "rows": tabulate_services(entries).rows,
+        "rows": tabulate_services(entries),
         "names": [row.name for row, _ in selected],
         "is_complete": sum(not entry["skipped"] for _, entry in selected) == len(ROWS),
     }
 
 
-def render_services(entries: Sequence[Document]) -> list[Block]:
+def render_services(entries: Sequence[Document]) -> list[str | Block]:
     """Return the table, what each system does for a write, and which peers are missing. Without rows, return []."""
     selected = _select(entries)
     if not selected:
@@ -132,8 +134,8 @@ def render_services(entries: Sequence[Document]) -> list[Block]:
     systems = {"Tenfold", *(row.peer for row, entry in selected if not entry["skipped"])}
     durability = [[system, text] for system, text in DURABILITY.items() if system in systems]
     missing = dict.fromkeys(f"Not measured: {entry['skipped']}." for _, entry in selected if entry["skipped"])
-    setups = Table("", ("system", "replication and syncing"), durability)
-    return [tabulate_services(entries), LEGEND, "\n".join(missing), setups]
+    setups = table(("system", "replication and syncing"), durability)
+    return [table(COLUMNS, tabulate_services(entries)), LEGEND, "\n".join(missing), setups]
 
 
 def _format_result(row: Row, entry: Document) -> list[str]:

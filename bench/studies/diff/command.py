@@ -10,7 +10,7 @@ from tenfold.bench.harness.folders import Run, read_run
 from tenfold.bench.harness.points import Document, Point
 from tenfold.bench.harness.report import DEFAULT_OUT, OutOption
 from tenfold.bench.studies.diff.differences import compare_runs, describe_outcome, find_changed_options
-from tenfold.bench.studies.diff.page import describe_measurement, render_text, write_page
+from tenfold.bench.studies.diff.page import build_document, describe_measurement
 from tenfold.client.cli.command import command
 from tenfold.client.cli.output import Output
 from tenfold.cluster.errors import invalid
@@ -63,7 +63,8 @@ def _diff_benchmarks(output: Output, a: Path, b: Path, out: Path) -> None:
         raise invalid(str(b), f"is a run of `bench {name_b}`, but {a} is one of `bench {name_a}`")
     result = compare_runs(run_a, run_b)
     out.mkdir(parents=True, exist_ok=True)
-    write_page(out / PAGE, result)
+    report = build_document(result)
+    report.write_page(out / PAGE)
     document = {
         "a": _run_document(run_a),
         "b": _run_document(run_b),
@@ -82,7 +83,7 @@ def _diff_benchmarks(output: Output, a: Path, b: Path, out: Path) -> None:
         "only_b": list(map(_point_document, result.only_b)),
         "page": str(out / PAGE),
     }
-    output.report(document, render_text(result, out / PAGE))
+    output.report(document, f"{report.to_text()}\n\nOpen {out / PAGE} for all figures.")
 
 
 def _run_document(run: Run) -> Document:

@@ -1,8 +1,7 @@
-"""The comparison of two runs as text and as an HTML page."""
+"""The comparison of two runs as a report."""
 
 from collections import Counter
 from collections.abc import Sequence
-from pathlib import Path
 
 from tenfold.bench.harness.charts import SECONDS_PER_MS, trace_figures
 from tenfold.bench.harness.cluster import VALUE_BYTES
@@ -11,9 +10,15 @@ from tenfold.bench.harness.points import Point
 from tenfold.bench.harness.ratios import Figure
 from tenfold.bench.studies.diff.differences import Diff, Difference, format_option
 from tenfold.chaos.base.comparison import Change, Rating
-from tenfold.chaos.base.report.markup import Block, details, section, table
+from tenfold.chaos.base.report.document import Document
+from tenfold.chaos.base.report.markup import (
+    Block,
+    details,
+    off_screen,
+    section,
+    table,
+)
 from tenfold.chaos.base.report.page import CurveChart, Heading, Page
-from tenfold.client.cli.output import render_table
 from tenfold.cluster.formats.counts import format_count
 
 COLUMNS = ("measurement", "metric", "A", "B", "B ÷ A", "B is")
@@ -109,45 +114,32 @@ def summarize(diff: Diff) -> str:
     return " ".join(sentences)
 
 
-def render_text(diff: Diff, page_path: Path) -> str:
-    """Return the warnings, the summary, and the largest differences, or all if they are few."""
-    clear, unknown, _ = _group(diff)
+def build_document(diff: Diff) -> Document:
+    page = Page()
+    clear, unknown, others = _group(diff)
     has_rounds = any(row.a.spread and row.b.spread for row in diff.differences)
     notable = [row for row in unknown if not has_rounds or row.comparison.is_notable]
-    shown = [*clear[:TERMINAL_ROWS_MAX], *notable[:TERMINAL_ROWS_MAX]]
-    rows = list(map(_format_row, diff.differences if len(diff.differences) <= TERMINAL_ROWS_MAX else shown))
-    blocks = [
-        f"A: {diff.a.path}\nB: {diff.b.path}",
-        "\n".join(f"Warning: {warning}" for warning in diff.warnings),
-        summarize(diff),
-        render_table(COLUMNS, rows) if rows else "",
-        f"Open {page_path} for all figures.",
-    ]
-    return "\n\n".join(filter(None, blocks))
-
-
-def write_page(path: Path, diff: Diff) -> None:
-    """Write a page that needs no other file and no network."""
-    page = Page(duration_s=0.0, bands=())
-    clear, unknown, others = _group(diff)
+    slight = [row for row in unknown if has_rounds and not row.comparison.is_notable]
+    is_short = len(diff.differences) <= TERMINAL_ROWS_MAX
     heading = Heading(
         subject=f"A is {diff.a.path}, and B is {diff.b.path}.",
         verdict=f"Two runs of bench {diff.a.description.benchmark}",
         tone="warning" if diff.warnings or not diff.differences else "good",
         sentence=summarize(diff),
-        notes=diff.warnings,
+        notes=[f"Warning: {warning}" for warning in diff.warnings],
         figures=[],
     )
     figures = section(
         "Figures",
         METHOD,
         _render_differences("Beyond the noise", clear, is_open=True),
-        _render_differences("Changed, with unknown noise", unknown, is_open=True),
-        _render_differences("Equal, or within the noise", others, is_open=not clear),
+        _render_differences("Changed, with unknown noise", notable, is_open=True),
+        _render_differences("Slightly changed, with unknown noise", slight, is_open=is_short),
+        _render_differences("Equal, or within the noise", others, is_open=is_short),
         _render_unpaired("Only in A", diff.only_a),
         _render_unpaired("Only in B", diff.only_b),
     )
-    page.write(path, heading, [_render_replicas(page, diff), figures, _render_runs(diff)])
+    return Document(heading, [_render_replicas(page, diff), figures, off_screen(_render_runs(diff))], page)
 
 
 def _render_replicas(page: Page, diff: Diff) -> Block | None:
@@ -180,7 +172,8 @@ def _to_figure(point: Point) -> Figure:
 def _render_differences(title: str, rows: Sequence[Difference], *, is_open: bool) -> Block | None:
     if not rows:
         return None
-    return details(f"{title} ({len(rows):,})", table(COLUMNS, map(_format_row, rows), NUMBER_COLUMNS), is_open=is_open)
+    figures = table(COLUMNS, map(_format_row, rows), NUMBER_COLUMNS, screen_rows=TERMINAL_ROWS_MAX)
+    return details(f"{title} ({len(rows):,})", figures, is_open=is_open)
 
 
 def _render_unpaired(title: str, points: Sequence[Point]) -> Block | None:

@@ -2,7 +2,6 @@
 
 import math
 from dataclasses import replace
-from functools import partial
 from typing import Annotated
 
 import typer
@@ -12,13 +11,11 @@ from tenfold.bench.harness.host import check_host
 from tenfold.bench.harness.options import MILLISECONDS, parse_integers
 from tenfold.bench.harness.points import Rows, every_field
 from tenfold.bench.harness.report import DEFAULT_OUT, INTERRUPTED, OutOption, Report
-from tenfold.bench.harness.text import Block
 from tenfold.bench.studies.failover.measurement import Plan, measure
-from tenfold.bench.studies.failover.page import write_page
+from tenfold.bench.studies.failover.page import build_document
 from tenfold.bench.studies.failover.results import DEFAULT_TIMEOUT_MS, Results
 from tenfold.bench.studies.failover.scenarios import SCENARIOS, parse_scenarios
 from tenfold.bench.studies.failover.systems import DEFAULT_SETUP, NODES, Setup
-from tenfold.chaos.base.statistics import quantiles
 from tenfold.client.cli.cluster.options import (
     COMPARES_HELP,
     USUAL_REPLICAS,
@@ -34,7 +31,7 @@ from tenfold.client.cli.cluster.options import (
     shards_option,
 )
 from tenfold.client.cli.command import command
-from tenfold.client.cli.output import Output, render_table
+from tenfold.client.cli.output import Output
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.local.cluster_file import check_settings
 from tenfold.cluster.topology import (
@@ -50,10 +47,6 @@ KILLS = 50
 ROUNDS = 3
 JITTER_MS = 400
 JITTER_MS_MAX = 5000
-LEGEND = (
-    "A wait is the time that one put took, including the client's timeouts and retries.\n"
-    "A gap is the time in which a shard acknowledged no put, and so compares the servers alone."
-)
 
 
 @command(app, interrupted=INTERRUPTED)
@@ -182,19 +175,12 @@ def with_setup(plan: Plan, setup: Setup, *, etcd: bool | None, targets: bool | N
 
 
 def build_report(results: Results) -> Report:
-    text: list[Block] = [f"Tenfold has {results.setup.describe()}.", results.fault_table(), LEGEND]
-    if results.jitter:
-        text.append(results.jitter_table())
-    if gaps_ms := results.kill_gaps_ms():
-        rows = [[system, *(round(gap_ms) for gap_ms in quantiles(gaps).values())] for system, gaps in gaps_ms.items()]
-        text.append(render_table(("gap after a kill", "p50 ms", "p99 ms", "max ms"), rows))
     fields = results.to_document()
     by_system = Rows(names=("$name", "$fault"), settings=("election_timeout_ms",))
     return Report(
         "failover",
         fields,
-        [*text, results.missing_etcd],
+        build_document(results),
         points=every_field(fields, faults=by_system, jitter=by_system),
         targets=results.targets(),
-        page=partial(write_page, results=results),
     )

@@ -1,17 +1,23 @@
-"""The page of the failover benchmark: a bar for each fault and system, and each fault's waits over time."""
+"""The report of the failover benchmark: a bar for each fault and system, and each fault's waits over time."""
 
 from collections.abc import Sequence
-from pathlib import Path
 
 from tenfold.bench.harness.charts import trace_figures
-from tenfold.bench.harness.host import add_warning
 from tenfold.bench.harness.ratios import Figure
 from tenfold.bench.harness.report import describe_machine
 from tenfold.bench.harness.targets import describe_missed
-from tenfold.bench.harness.text import Table
 from tenfold.bench.studies.failover.results import FaultResult, Results
 from tenfold.bench.studies.failover.systems import ATTEMPT_TIMEOUT_S, ETCD, TENFOLD
-from tenfold.chaos.base.report.markup import Block, details, element, format_duration, section, table
+from tenfold.chaos.base.report.document import Document
+from tenfold.chaos.base.report.markup import (
+    Block,
+    Content,
+    element,
+    format_duration,
+    page_only,
+    section,
+    table,
+)
 from tenfold.chaos.base.report.page import (
     DASHED,
     SOLID,
@@ -25,9 +31,14 @@ from tenfold.chaos.base.report.page import (
     Series,
     Span,
 )
+from tenfold.chaos.base.statistics import quantiles
 
 TONES = {TENFOLD: 0, ETCD: 1}
 SYSTEM_NAMES = {TENFOLD: "Tenfold", ETCD: "etcd"}
+LEGEND = (
+    "A wait is the time that one put took, including the client's timeouts and retries. "
+    "A gap is the time in which a shard acknowledged no put, and so compares the servers alone."
+)
 METHOD = (
     "Each node is a process on this host. Each writer starts 20 puts a second. Tenfold has one writer for each shard, "
     "and etcd as many. The fault hits the node that leads the most shards. A wait lasts from when a put was due until "
@@ -40,18 +51,17 @@ METHOD = (
 )
 
 
-def write_page(path: Path, results: Results, host_warning: str = "") -> None:
-    """Write a page that needs no other file and no network."""
+def build_document(results: Results) -> Document:
     main_results = results.at(results.main_timeout_ms)
     times = [time for result in main_results for time, _ in result.worst.timeline]
     page = Page(duration_s=max(times), bands=(), start_s=min(times))
     cards = [
         _render_timeouts(page, results) if results.jitter else None,
         _render_waits(page, results),
-        _render_timelines(page, main_results),
-        section("How this was measured", f"{METHOD} {results.missing_etcd}".strip()),
+        page_only(_render_timelines(page, main_results)),
+        section("How this was measured", METHOD),
     ]
-    page.write(path, add_warning(_build_heading(results), host_warning), cards)
+    return Document(_build_heading(results), cards, page)
 
 
 def _build_heading(results: Results) -> Heading:
@@ -63,18 +73,13 @@ def _build_heading(results: Results) -> Heading:
         verdict="Failover",
         tone="warning" if missed else "good",
         sentence=f"The longest wait of Tenfold's clients was {worst.wait_text}, under {worst.scenario.name}.",
-        notes=[missed.capitalize()] if missed else [],
+        notes=list(filter(None, [missed.capitalize(), results.missing_etcd])),
         figures=[
             ("election timeout", format_duration(results.main_timeout_ms / 1000)),
             ("rounds of each fault", str(results.rounds)),
             ("cores", str(describe_machine()["cpus"])),
         ],
     )
-
-
-def _render_table(figures: Table) -> Block:
-    numbers = [column for column in figures.columns if column not in ("fault", "system")]
-    return table(figures.columns, figures.rows, numbers=numbers)
 
 
 def _render_waits(page: Page, results: Results) -> Block:
@@ -88,11 +93,16 @@ def _render_waits(page: Page, results: Results) -> Block:
     legend = [LegendEntry(SYSTEM_NAMES[system], TONES[system]) for system in systems]
     end = 1.05 * max(result.worst.wait_s for result in main_results)
     chart = LaneChart("The longest wait of any client, by fault", lanes, legend, bands=[], start=0, end=end)
+    gaps: list[list[Content]] = [
+        [system, *map(round, quantiles(gaps_ms).values())] for system, gaps_ms in results.kill_gaps_ms().items()
+    ]
     return section(
         "How long do clients wait?",
-        "Each bar is the longest wait of any put in any round.",
+        page_only("Each bar is the longest wait of any put in any round."),
         page.chart(chart),
-        details("Figures", _render_table(results.fault_table())),
+        results.fault_table(),
+        element("p.muted", LEGEND),
+        table(("gap after a kill", "p50 ms", "p99 ms", "max ms"), gaps) if gaps else None,
     )
 
 
@@ -143,5 +153,6 @@ def _render_timeouts(page: Page, results: Results) -> Block:
         "ms. It counts every new term, also one that returns a shard to its preferred leader."
     )
     articles = [element("article", element("h3", chart.label), page.chart(chart)) for chart in charts]
-    figures = details("Figures", _render_table(results.jitter_table()), is_open=len(ticks) == 1)
-    return section("Which election timeout?", introduction, articles if len(ticks) > 1 else None, figures)
+    return section(
+        "Which election timeout?", introduction, articles if len(ticks) > 1 else None, results.jitter_table()
+    )

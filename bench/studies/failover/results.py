@@ -6,10 +6,13 @@ from typing import NamedTuple
 
 from tenfold.bench.harness.report import Document
 from tenfold.bench.harness.targets import Target
-from tenfold.bench.harness.text import Table
 from tenfold.bench.studies.failover.scenarios import Scenario
 from tenfold.bench.studies.failover.systems import DEFAULT_SETUP, ETCD, TENFOLD, Setup
-from tenfold.chaos.base.report.markup import format_duration
+from tenfold.chaos.base.report.markup import (
+    Table,
+    format_duration,
+    table,
+)
 from tenfold.chaos.base.statistics import quantiles
 from tenfold.cluster.limits import DEFAULT
 
@@ -179,7 +182,7 @@ class Results:
             for result in self.faults
         ]
         first = 1 if self.election_timeouts_ms == [DEFAULT_TIMEOUT_MS] else 0
-        return Table("", columns[first:], [row[first:] for row in rows])
+        return table(columns[first:], [row[first:] for row in rows], ["timeout", *columns[3:]])
 
     def jitter_table(self) -> Table:
         rows = [
@@ -192,9 +195,8 @@ class Results:
             ]
             for result in self.jitter
         ]
-        return Table(
-            "", ["timeout", "system", "jitter", "needless elections per shard and minute", "longest wait"], rows
-        )
+        columns = ["timeout", "system", "jitter", "needless elections per shard and minute", "longest wait"]
+        return table(columns, rows, ["timeout", *columns[2:]])
 
 
 def _fault_targets(result: FaultResult, etcd_result: FaultResult | None) -> list[Target]:

@@ -4,7 +4,6 @@ import os
 import time
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
-from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Annotated
@@ -43,7 +42,7 @@ from tenfold.bench.studies.load.options import (
     WorkloadOptions,
     parse_load,
 )
-from tenfold.bench.studies.load.page import write_page
+from tenfold.bench.studies.load.page import build_document
 from tenfold.bench.studies.load.plot import write_plot
 from tenfold.bench.studies.load.results import Results
 from tenfold.bench.studies.load.runner import FULL_SEARCH, Plan, Search, measure_clusters
@@ -60,7 +59,6 @@ from tenfold.cluster.security.token import ADDRESS_VARIABLE
 
 app = typer.Typer()
 
-PAGE = "load.html"
 PLOT = "load.svg"
 CORES_PER_GENERATOR = 4
 """By default, most of the host's cores are left to the nodes."""
@@ -276,14 +274,11 @@ def _index_points(results: Results) -> PointIndex:
 
 
 def write_report(output: Output, out: Path, results: Results, other_programs_before: float = 0.0) -> None:
-    summary = results.render_summary()
     Report(
         "load",
         results.to_document(),
-        text=[summary, results.render_steps()],
-        summary=f"{summary}\n\nOpen {out / PAGE} for the charts.",
+        build_document(results),
         points=_index_points(results),
-        page=partial(write_page, results=results),
         plots={PLOT: lambda path: write_plot(path, results.charts, results.curves if results.has_curves else ())},
         failure="" if all(curve.peak_per_s for curve in results.curves) else "a cluster served no request",
     ).publish(output, out, other_programs_before)

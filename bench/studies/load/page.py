@@ -1,11 +1,9 @@
-"""The HTML page of `tenfold bench load`."""
+"""The report of `tenfold bench load`."""
 
 import math
 from collections.abc import Sequence
-from pathlib import Path
 
 from tenfold.bench.harness.charts import SECONDS_PER_MS, trace_figures
-from tenfold.bench.harness.host import add_warning
 from tenfold.bench.harness.ratios import Figure
 from tenfold.bench.studies.load.capacity import Comparison, format_rate
 from tenfold.bench.studies.load.curve import Step
@@ -21,7 +19,17 @@ from tenfold.bench.studies.load.results import (
     has_collapsed,
 )
 from tenfold.bench.studies.load.zones import REQUESTS, Placement, ZoneLatency
-from tenfold.chaos.base.report.markup import Block, Content, badge, details, element, section, table
+from tenfold.chaos.base.report.document import Document
+from tenfold.chaos.base.report.markup import (
+    Block,
+    Content,
+    badge,
+    details,
+    element,
+    page_only,
+    section,
+    table,
+)
 from tenfold.chaos.base.report.page import DASHED, DOTTED, CurveChart, Heading, Page, Series
 
 TICKS_MAX = 6
@@ -32,9 +40,8 @@ METHOD = (
 )
 
 
-def write_page(path: Path, results: Results, host_warning: str = "") -> None:
-    """Write a page that needs no other file and no network."""
-    page = Page(duration_s=0.0, bands=())  # No chart here has a time axis.
+def build_document(results: Results) -> Document:
+    page = Page()
     latency = section(
         "Latency against throughput",
         METHOD,
@@ -45,20 +52,19 @@ def write_page(path: Path, results: Results, host_warning: str = "") -> None:
         *(_render_capacity(page, results, comparison) for comparison in results.comparisons),
         _render_limits(results),
         _render_zones(results),
-        *([latency, _render_overload(page, results)] if results.has_curves else []),
+        page_only(latency, _render_overload(page, results)) if results.has_curves else None,
         _render_steps(results),
     ]
-    is_warned = bool(results.warn_about_host())  # That warning was measured during the rounds, so it is more exact.
-    page.write(path, add_warning(_build_heading(results), "" if is_warned else host_warning), sections)
+    return Document(_build_heading(results), sections, page)
 
 
 def _build_heading(results: Results) -> Heading:
     copes_with_overload = all(curve.peak_per_s and not has_collapsed(curve) for curve in results.curves)
     are_zones_within = all(latency.is_within for placement in results.placements for latency in placement.latencies)
-    notes: list[Content] = [*results.list_answers()]
+    notes: list[Content] = [answer for answer in results.list_answers() if answer != results.warn_about_host()]
     if advice := results.advise():
         warning, _, command = advice.partition("\n")
-        notes.append((warning, " ", element("code", command)))
+        notes.append((warning, element("pre", command) if command else None))
     return Heading(
         subject=results.conditions,
         verdict="Your load",
@@ -67,6 +73,7 @@ def _build_heading(results: Results) -> Heading:
         else "warning",
         sentence="How much the cluster carries, and what limits it.",
         notes=notes,
+        warning=results.warn_about_host(),  # It was measured during the rounds, so it outranks the harness's.
         figures=[(member.curve.setup.describe(), f"{format_peak(member)}/s") for member in results.capacities],
     )
 
@@ -84,9 +91,10 @@ def _render_capacity(page: Page, results: Results, comparison: Comparison) -> Bl
     ticks = [(size, comparison.label(member)) for size, member in by_size.items()]
     return section(
         comparison.title,
-        results.describe_columns(),
+        "",
         page.chart(CurveChart(comparison.title, drawn, ticks, is_latency=False)) if len(ticks) > 1 else None,
         table(CAPACITY_COLUMNS, results.format_capacities(comparison), numbers=CAPACITY_COLUMNS),
+        element("p.muted", results.describe_columns()),
         [element("p", text) for member in comparison.members if (text := comparison.explain(member))],
     )
 
@@ -143,7 +151,8 @@ def _render_zones(results: Results) -> Block | None:
         return None
     return section(
         "What each zone waits",
-        f"One caller at a time. {results.describe_zones()}",
+        "One caller at a time.",
+        element("p", results.describe_zones()),
         [_render_placement(results, placement) for placement in results.placements],
     )
 
@@ -155,7 +164,7 @@ def _render_placement(results: Results, placement: Placement) -> Block:
 
     rows = [[zone, *map(render_cell, latencies)] for zone, latencies in group_by_zone(placement).items()]
     figures = table(("client in", *REQUESTS), rows, numbers=REQUESTS) if rows else None
-    return element("article", element("h3", results.name_placement(placement)), figures)
+    return element("article", element("h3" if rows else "p", results.name_placement(placement)), figures)
 
 
 def _render_steps(results: Results) -> Block:

@@ -1,6 +1,5 @@
 """The results of a run as JSON, as sentences, and as the rows of tables."""
 
-import textwrap
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -21,9 +20,7 @@ from tenfold.bench.studies.load.curve import SATURATED_FACTOR, Curve, Setup, Ste
 from tenfold.bench.studies.load.limits import find_limit
 from tenfold.bench.studies.load.plot import CapacityChart
 from tenfold.bench.studies.load.spread import advise_spreading, find_few_shards
-from tenfold.bench.studies.load.zones import REQUESTS, TOLERANCE_MS, TOLERANCE_SHARE, Placement, ZoneLatency
-from tenfold.client.cli.layout import prose_width
-from tenfold.client.cli.output import render_table
+from tenfold.bench.studies.load.zones import TOLERANCE_MS, TOLERANCE_SHARE, Placement, ZoneLatency
 from tenfold.cluster.formats.counts import format_count
 from tenfold.cluster.topology import RoundTrip
 
@@ -221,22 +218,6 @@ class Results:
             sentences.append(f"Its shards held {format_count(curve.elections, 'election')} during the measurement.")
         return " ".join(sentences)
 
-    def render_summary(self) -> str:
-        fill = textwrap.TextWrapper(prose_width(), break_on_hyphens=False).fill
-        indent = textwrap.TextWrapper(prose_width(), initial_indent="  ", subsequent_indent="  ").fill
-        rows = [row for comparison in self.comparisons for row in self.format_capacities(comparison)]
-        blocks = [*map(fill, self.list_answers()), render_table(CAPACITY_COLUMNS, rows), fill(self.describe_columns())]
-        for comparison in self.comparisons:
-            for member in comparison.members:
-                paragraph = indent(f"{self.describe(member)} {comparison.explain(member)}")
-                blocks.append(f"{member.curve.setup.describe()}\n{paragraph}")
-        if advice := self.advise():
-            warning, _, command = advice.partition("\n")
-            blocks.append(f"{fill(warning)}\n  {command}")
-        if self.placements:
-            blocks += [self._render_zones(), textwrap.fill(self.describe_zones(), prose_width())]
-        return "\n\n".join([fill(self.conditions), *blocks])
-
     def name_placement(self, placement: Placement) -> str:
         has_one_cluster = len(self.curves) == 1
         return (
@@ -254,24 +235,6 @@ class Results:
             f"{sum(latency.is_within for latency in latencies)} of {len(latencies)} median latencies are within "
             f"{TOLERANCE_SHARE:.0%} or {TOLERANCE_MS:g} ms of it. Any others have an asterisk."
         )
-
-    def _render_zones(self) -> str:
-        rows = []
-        for placement in self.placements:
-            by_zone = group_by_zone(placement)
-            cells = [[zone, *map(format_zone_latency, latencies)] for zone, latencies in by_zone.items()]
-            first, *others = cells or [["-"] * (1 + len(REQUESTS))]
-            rows += [[self.name_placement(placement), *first], *([" ", *row] for row in others)]
-        return render_table(("cluster", "client in", *REQUESTS), rows)
-
-    def render_steps(self) -> str:
-        rows = [
-            [curve.setup.nodes, curve.setup.replicas, *format_step(step)]
-            for curve in self.curves
-            for step in curve.steps
-        ]
-        table = render_table(("nodes", "replicas", *STEP_COLUMNS), rows)
-        return f"{table}\n\n{textwrap.fill(STEP_LEGEND, prose_width())}"
 
     def to_document(self) -> dict[str, object]:
         return {

@@ -1,20 +1,18 @@
-"""Render the results of the quorum laboratory as an HTML page, as plain text and as JSON."""
+"""Render the results of the quorum laboratory as a report and as JSON."""
 
-from pathlib import Path
+from collections.abc import Sequence
 
 import msgspec
 
 from tenfold.bench.harness.points import Rows, every_field
 from tenfold.bench.harness.report import Document, Report
-from tenfold.bench.harness.text import Block as TextBlock
-from tenfold.bench.harness.text import Table
 from tenfold.bench.studies.quorums.results import Counterexample, Results, Row
 from tenfold.bench.studies.quorums.scenarios import RATE_PER_S, SCENARIOS, Scenario
 from tenfold.bench.studies.quorums.settings import CLIENTS, JITTER_S, LATENCY_S, SPARE_NODES, SYNC_S, TIMEOUT_S
-from tenfold.chaos.base.report.markup import Block, Content, badge, element, section, table
+from tenfold.chaos.base.report.document import Document as ReportDocument
+from tenfold.chaos.base.report.markup import Block, Content, Table, badge, element, off_screen, section, table
 from tenfold.chaos.base.report.page import Heading, Page
 from tenfold.chaos.base.verdicts import Verdict
-from tenfold.chaos.selftest.checkers.register_model import KeyFinding, timeline
 from tenfold.chaos.selftest.report.witnesses import draw_witness
 
 LABEL = "Simulated: all times are virtual, and no service of Tenfold uses leaderless quorums."
@@ -90,7 +88,7 @@ def _tabulate_scenario(results: Results, scenario: Scenario) -> Table:
         for row in results.rows
         if row.scenario == scenario.name
     ]
-    return Table(scenario.title, columns, rows)
+    return _render_table(columns, rows)
 
 
 def _tabulate_staleness(results: Results) -> Table:
@@ -102,7 +100,7 @@ def _tabulate_staleness(results: Results) -> Table:
         ]
         for random, to_all in results.staleness
     ]
-    return Table(STALENESS_TITLE, ["quorums", "agrees", "closed form", "sent to W replicas", "sent to all"], rows)
+    return _render_table(["quorums", "agrees", "closed form", "sent to W replicas", "sent to all"], rows)
 
 
 def _introduce(counterexample: Counterexample) -> str:
@@ -111,11 +109,6 @@ def _introduce(counterexample: Counterexample) -> str:
         f"With N={quorums.n} {quorums.name}, every read quorum overlaps every write quorum. Yet in the scenario "
         f"“{counterexample.scenario.title}”, the checker found no order for these operations."
     )
-
-
-def _list_operations(counterexample: Counterexample) -> list[str]:
-    operations = list(counterexample.witness.operations)
-    return timeline(KeyFinding(operations[0].key, Verdict.VIOLATION, "", operations))
 
 
 def _describe_method(results: Results) -> str:
@@ -137,23 +130,11 @@ def build_report(results: Results) -> Report:
     return Report(
         "quorums",
         fields,
-        _build_text(results),
+        _build_document(results),
         points=points,
-        page=lambda path, host_warning: write_page(path, results),
         failure=results.describe_failure(),
         is_virtual_time=True,
     )
-
-
-def _build_text(results: Results) -> list[TextBlock]:
-    blocks: list[TextBlock] = [LABEL, f"Linearizability: {LINEARIZABILITY_MEANING}"]
-    for scenario in SCENARIOS:
-        blocks.append(_tabulate_scenario(results, scenario)._replace(title=f"{scenario.title}. {scenario.description}"))
-    if counterexample := results.counterexample:
-        blocks.append(
-            "\n".join([f"{COUNTEREXAMPLE_TITLE}. {_introduce(counterexample)}", *_list_operations(counterexample)])
-        )
-    return [*blocks, _tabulate_staleness(results), _describe_method(results)]
 
 
 def to_document(results: Results) -> Document:
@@ -191,10 +172,9 @@ def _witness_document(counterexample: Counterexample) -> Document:
     }
 
 
-def write_page(path: Path, results: Results) -> None:
-    """Write a page that needs no other file and no network."""
+def _build_document(results: Results) -> ReportDocument:
     settings = results.settings
-    page = Page(duration_s=0.0, bands=())
+    page = Page()
     failure = results.describe_failure()
     heading = Heading(
         subject=LABEL,
@@ -207,20 +187,21 @@ def write_page(path: Path, results: Results) -> None:
     scenarios = [
         section(
             scenario.title,
-            scenario.description,
-            _render_table(_tabulate_scenario(results, scenario)),
-            element("p", LESSONS[scenario.name]),
+            "",
+            element("p.muted", scenario.description),
+            _tabulate_scenario(results, scenario),
+            off_screen(element("p", LESSONS[scenario.name])),
         )
         for scenario in SCENARIOS
     ]
     sections: list[Content] = [
-        _render_designs(),
+        off_screen(_render_designs()),
         scenarios,
         _render_counterexample(page, results.counterexample),
-        section(STALENESS_TITLE, STALENESS_METHOD, _render_table(_tabulate_staleness(results))),
+        section(STALENESS_TITLE, STALENESS_METHOD, _tabulate_staleness(results)),
         section("How this was simulated", _describe_method(results)),
     ]
-    page.write(path, heading, sections)
+    return ReportDocument(heading, sections, page)
 
 
 def _render_designs() -> Block:
@@ -238,12 +219,12 @@ def _render_designs() -> Block:
     return section("Terms", None, element("ul", items))
 
 
-def _render_table(content: Table) -> Block:
+def _render_table(columns: Sequence[str], texts: Sequence[Sequence[str]]) -> Table:
     """Return a table whose second column, a verdict, is coloured."""
     rows: list[list[Content]] = [
-        [element("strong", name), badge(answer, BADGE_TONES[answer]), *cells] for name, answer, *cells in content.rows
+        [element("strong", name), badge(answer, BADGE_TONES[answer]), *cells] for name, answer, *cells in texts
     ]
-    return table(content.columns, rows, numbers=content.columns[2:])
+    return table(columns, rows, numbers=columns[2:])
 
 
 def _render_counterexample(page: Page, counterexample: Counterexample | None) -> Block:
@@ -256,4 +237,4 @@ def _render_counterexample(page: Page, counterexample: Counterexample | None) ->
     witness = draw_witness(page, counterexample.witness, faults=())
     is_by_clock = counterexample.scenario.name == "clock-skew"
     lesson = LESSONS["clock-skew"] if is_by_clock else explanation
-    return section(COUNTEREXAMPLE_TITLE, _introduce(counterexample), witness, element("p", lesson))
+    return section(COUNTEREXAMPLE_TITLE, "", element("p", _introduce(counterexample)), witness, element("p", lesson))

@@ -164,7 +164,7 @@ async def replication(
         results = await run_plan(plan)
     except WrongDataError as error:
         fail(Exit.FAILED, f"the cluster returned wrong data: {error}")
-    build_report(results, topics_of(tabulated_options), out).publish(output, out, other_programs)
+    build_report(results, topics_of(tabulated_options)).publish(output, out, other_programs)
 
 
 def _with_baseline[Number: float](baseline: Number, values: Iterable[Number]) -> tuple[Number, ...]:

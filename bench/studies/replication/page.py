@@ -1,35 +1,41 @@
-"""Build the sections of the replication benchmark's report, and render them as an HTML page and as plain text.
+"""Build the sections of the replication benchmark's report and its document.
 
 A topic is one question of the report. A sweep varies one setting and becomes one chart. A check compares a latency
 under an injected delay with the theoretical minimum plus the latency without that delay.
 """
 
-import textwrap
 from collections.abc import Collection, Sequence
-from pathlib import Path
 from typing import NamedTuple
 
 from tenfold.bench.harness.charts import SECONDS_PER_MS, trace_figures
-from tenfold.bench.harness.host import add_warning
 from tenfold.bench.harness.ratios import Figure
 from tenfold.bench.harness.report import QUICK_CAUTION, describe_machine
-from tenfold.bench.harness.text import Block as TextBlock
-from tenfold.bench.harness.text import Table, format_ms, format_range_ms, render_blocks
+from tenfold.bench.harness.text import format_ms, format_range_ms
 from tenfold.bench.studies.replication.findings import TOLERANCE, TOPICS, summarize_checks
 from tenfold.bench.studies.replication.freshness import DELAYS_MS
 from tenfold.bench.studies.replication.plan import COMBINED_TOPIC, Metric, Sweep
 from tenfold.bench.studies.replication.results import Check, Results
 from tenfold.bench.studies.replication.tables import (
+    Figures,
     tabulate_counts,
     tabulate_follower_faults,
     tabulate_freshness,
     tabulate_modes,
     tabulate_recovery,
 )
-from tenfold.chaos.base.report.markup import Block, Content, badge, details, element, section, table
+from tenfold.chaos.base.report.document import Document
+from tenfold.chaos.base.report.markup import (
+    Block,
+    Content,
+    badge,
+    bullets,
+    details,
+    element,
+    off_screen,
+    section,
+    table,
+)
 from tenfold.chaos.base.report.page import CurveChart, Heading, Page, Series
-from tenfold.client.cli.layout import prose_width
-from tenfold.client.cli.output import render_table
 
 HEADLINE_TOPICS = ("replicas", "rtt", "followers")
 CHECK_COLUMNS = ("write", "injected delay", "minimum", "without delay", "their sum", "measured", "verdict")
@@ -42,7 +48,7 @@ class Section(NamedTuple):
     topic: str
     question: str
     findings: Sequence[str]
-    tables: Sequence[Table]
+    tables: Sequence[Figures]
 
     def to_document(self) -> dict[str, object]:
         return {**self._asdict(), "tables": [sweep_table._asdict() for sweep_table in self.tables]}
@@ -70,7 +76,7 @@ def build_sections(results: Results) -> list[Section]:
     ]
 
 
-def _tabulate(results: Results, sweep: Sweep) -> Table:
+def _tabulate(results: Results, sweep: Sweep) -> Figures:
     """Return a sweep as a table, with a row for each of its lines and each of its theoretical minimums."""
     rows = []
     for label, cases in sweep.lines.items():
@@ -78,7 +84,7 @@ def _tabulate(results: Results, sweep: Sweep) -> Table:
         rows.append([label, *(_format_figure(figure, sweep.metric) for figure in figures)])
     for label, cases in sweep.minimums.items():
         rows.append([label, *(format_ms(case.minimum_ms(results.disk_fsync_ms)) for case in cases)])
-    return Table(sweep.title, ["", *sweep.ticks], rows)
+    return Figures(sweep.title, ["", *sweep.ticks], rows)
 
 
 def _format_figure(figure: Figure | None, metric: Metric) -> str:
@@ -98,46 +104,18 @@ def _format_check(check: Check) -> list[str]:
     return [check.case.work_name, delay, *latencies, check.verdict]
 
 
-def render_summary(results: Results, sections: Sequence[Section], detailed_topics: Collection[str] = ()) -> str:
-    """Return the answers that head the page, or those that `--only` selects, as plain text.
-
-    The answers of `detailed_topics` are included too, each with its tables.
-    """
-    answer = textwrap.TextWrapper(prose_width(), initial_indent="  ", subsequent_indent="  ")
-    blocks: list[TextBlock] = []
-    for part in sections:
-        is_detailed = part.topic in detailed_topics
-        if is_detailed or part.topic in (results.plan.only or HEADLINE_TOPICS):
-            blocks.append(f"{part.question}\n{answer.fill(part.findings[0])}")
-        if is_detailed:
-            blocks += part.tables
-    if results.checks():
-        blocks.append(textwrap.fill(summarize_checks(results), prose_width()))
-    if failures := results.count_failures():
-        blocks.append(f"Failed requests: {failures:,}.")
-    return render_blocks(blocks)
+def build_document(
+    results: Results, sections: Sequence[Section], detailed_topics: Collection[str] = (), appendix: Content = None
+) -> Document:
+    """The terminal shows the answers of the heading, and the `detailed_topics` with their tables."""
+    page = Page()
+    cards = [_render_section(page, results, part, is_detailed=part.topic in detailed_topics) for part in sections]
+    ending = [_render_checks(results), appendix, _render_method(results)]
+    return Document(_build_heading(results, sections), [cards, ending], page)
 
 
-def build_text(results: Results, sections: Sequence[Section]) -> list[TextBlock]:
-    """Return the report as plain text: each section's findings and tables, and then the checks."""
-    blocks: list[TextBlock] = []
-    for part in sections:
-        blocks.append("\n".join([part.question, *(f"  {finding}" for finding in part.findings)]))
-        blocks += part.tables
-    if checks := results.checks():
-        blocks.append(render_table(CHECK_COLUMNS, [_format_check(check) for check in checks]))
-    return [*blocks, summarize_checks(results)]
-
-
-def write_page(path: Path, results: Results, sections: Sequence[Section], host_warning: str = "") -> None:
-    """Write a page that needs no other file and no network."""
-    page = Page(duration_s=0.0, bands=())  # No chart here has a time axis.
-    sweeps = results.plan.sweeps()
-    cards = [
-        _render_section(page, results.for_topic(part.topic), part, sweeps.get(part.topic, ())) for part in sections
-    ]
-    heading = add_warning(_build_heading(results, sections), host_warning)
-    page.write(path, heading, [*cards, _render_checks(results), _render_method(results)])
+def _headline_topics(results: Results) -> Sequence[str]:
+    return (COMBINED_TOPIC, *(results.plan.only or HEADLINE_TOPICS))
 
 
 def _build_heading(results: Results, sections: Sequence[Section]) -> Heading:
@@ -146,8 +124,7 @@ def _build_heading(results: Results, sections: Sequence[Section]) -> Heading:
     failures = results.count_failures()
     is_correct = not failures and not any(result.is_violation for result in results.modes)
     is_as_expected = is_correct and all(check.is_within for check in results.checks())
-    topics = (COMBINED_TOPIC, *(results.plan.only or HEADLINE_TOPICS))
-    answers = {part.topic: part.findings[0] for part in sections if part.topic in topics}
+    answers = {part.topic: part.findings[0] for part in sections if part.topic in _headline_topics(results)}
     warning = "Some results below are unexpected. If other programs were running, measure again without them."
     subject = "Measured on this host, with one real process for each replica." if is_as_expected else warning
     return Heading(
@@ -155,32 +132,36 @@ def _build_heading(results: Results, sections: Sequence[Section]) -> Heading:
         verdict="What replication costs",
         tone="good" if is_as_expected and not results.plan.is_quick else "warning",
         sentence="A commit waits for the nearest majority and for an fsync.",
-        notes=[(element("strong", TOPICS[topic].question), " ", answer) for topic, answer in answers.items()],
+        notes=[
+            *((element("strong", TOPICS[topic].question), " ", answer) for topic, answer in answers.items()),
+            *([f"Failed requests: {failures:,}."] if failures else []),
+        ],
         figures=[
             ("cores for all nodes and the client", str(machine["cpus"])),
             ("fsync of this disk", format_ms(results.disk_fsync_ms)),
             ("Python", str(machine["python"])),
-            ("failed requests", f"{failures:,}"),
         ],
     )
 
 
-def _render_section(page: Page, results: Results, part: Section, sweeps: Sequence[Sweep]) -> Block:
-    """Return a topic's card: its answer and first figure, and folded below them its explanation and the rest."""
+def _render_section(page: Page, results: Results, part: Section, *, is_detailed: bool) -> Block:
+    """Return a topic's card: its answer and first figure, and then the rest, which is folded unless `is_detailed`."""
     answer, *further_findings = part.findings
-    figures = _render_figures(page, results, part, sweeps)
-    folded = details(
-        "Explanation, charts and figures",
-        element("p.muted", TOPICS[part.topic].explanation),
-        element("ul", (element("li", finding) for finding in further_findings)) if further_findings else None,
-        figures[1:],
-    )
-    return section(part.question, None, element("p", answer), figures[:1], folded)
+    figures = _render_figures(page, results, part, is_open=is_detailed)
+    explanation = off_screen(element("p.muted", TOPICS[part.topic].explanation), bullets(further_findings))
+    rest = details("Explanation, charts and figures", explanation, figures[1:], is_open=is_detailed)
+    lead = off_screen(element("p", answer)) if part.topic in _headline_topics(results) else element("p", answer)
+    card = section(part.question, None, lead, figures[:1], rest)
+    return card if is_detailed else off_screen(card)
 
 
-def _render_figures(page: Page, results: Results, part: Section, sweeps: Sequence[Sweep]) -> list[Content]:
-    """Return the tables that belong to no sweep, and a chart with a folded table for each sweep."""
-    tables = [table(columns, rows, numbers=columns[1:]) for _, columns, rows in part.tables[len(sweeps) :]]
+def _render_figures(page: Page, all_results: Results, part: Section, *, is_open: bool) -> list[Content]:
+    """Return the tables that belong to no sweep, and a chart with a table for each sweep."""
+    results, sweeps = all_results.for_topic(part.topic), all_results.plan.sweeps().get(part.topic, ())
+    tables = [
+        element("article", element("h3", title), table(columns, rows, numbers=columns[1:]))
+        for title, columns, rows in part.tables[len(sweeps) :]
+    ]
     if not sweeps:
         return [page.chart(_build_freshness_chart(results)), *tables] if part.topic == "freshness" else [*tables]
     charts = [
@@ -188,12 +169,9 @@ def _render_figures(page: Page, results: Results, part: Section, sweeps: Sequenc
             "article",
             element("h3", sweep.title),
             page.chart(_build_chart(results, sweep)),
-            details(
-                "Figures, with their lowest and highest round",
-                table(sweep_table.columns, sweep_table.rows, numbers=sweep.ticks),
-            ),
+            details("Figures, with their lowest and highest round", table(columns, rows, sweep.ticks), is_open=is_open),
         )
-        for sweep, sweep_table in zip(sweeps, part.tables, strict=False)
+        for sweep, (_, columns, rows) in zip(sweeps, part.tables, strict=False)
     ]
     return [*tables, *charts]
 

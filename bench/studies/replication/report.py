@@ -2,23 +2,24 @@
 
 from collections.abc import Sequence
 from functools import partial
-from pathlib import Path
 
 from tenfold.bench.harness.points import PointIndex, Rows
-from tenfold.bench.harness.report import QUICK_CAUTION, Document, Report
+from tenfold.bench.harness.report import Document, Report
 from tenfold.bench.harness.text import Column, render_rows
 from tenfold.bench.studies.replication.findings import TOLERANCE
 from tenfold.bench.studies.replication.page import (
+    build_document,
     build_sections,
-    build_text,
-    render_summary,
-    write_page,
 )
 from tenfold.bench.studies.replication.plan import COMBINED_TOPIC
 from tenfold.bench.studies.replication.plots import plot_by_callers, plot_latency_by_throughput
 from tenfold.bench.studies.replication.results import Results
+from tenfold.chaos.base.report.markup import (
+    element,
+    off_screen,
+    section,
+)
 
-PAGE = "replication.html"
 PLOTS = {"replication.svg": plot_by_callers, "replication-costs.svg": plot_latency_by_throughput}
 CAPACITY_NOTE = "To measure the capacity for your own load, use `tenfold bench load`."
 GRID_COLUMNS = (
@@ -33,7 +34,7 @@ GRID_COLUMNS = (
     Column("failed", "failed"),
 )
 GRID_NOTE = (
-    "The table above adds up the rounds of each case, and those below show the median round. Ratios with a "
+    "This table adds up the rounds of each case, and the others show the median round. Ratios with a "
     "confidence interval have longer rounds of their own. One case can therefore have several figures."
 )
 POINTS: PointIndex = {
@@ -52,8 +53,8 @@ POINTS: PointIndex = {
 }
 
 
-def build_report(results: Results, detailed_topics: Sequence[str], out: Path) -> Report:
-    """Return the report for the directory `out`.
+def build_report(results: Results, detailed_topics: Sequence[str]) -> Report:
+    """Return the report.
 
     The combined settings and the `detailed_topics` come first in the summary and on the page, and the summary includes
     their tables.
@@ -63,13 +64,12 @@ def build_report(results: Results, detailed_topics: Sequence[str], out: Path) ->
     ranks = {topic: rank for rank, topic in enumerate(leading_topics)}
     ranked_sections = sorted(sections, key=lambda section: ranks.get(section.topic, len(ranks)))
     cells: list[Document] = [results.to_row(case) for case in results.plan.grid()]
-    text = build_text(results, sections)
-    if cells:
-        grid = render_rows(GRID_COLUMNS, [{**cell, "failed": sum(cell["failures"].values())} for cell in cells])
-        text = [grid, GRID_NOTE, *text]
-    caution = f"{QUICK_CAUTION}\n" if results.plan.is_quick else ""
-    answers = render_summary(results, ranked_sections, leading_topics)
-    summary = f"{answers}\n\n{CAPACITY_NOTE}\n{caution}Open {out / PAGE} for the charts."
+    grid = render_rows(GRID_COLUMNS, [{**cell, "failed": sum(cell["failures"].values())} for cell in cells])
+    appendix = [
+        off_screen(section("All cases", GRID_NOTE, element("pre", grid))) if cells else None,
+        section("Your own load", "", element("p", CAPACITY_NOTE)),
+    ]
+    content = build_document(results, ranked_sections, leading_topics, appendix)
     document = {
         "seconds_per_cell": round(results.plan.rounds * results.plan.seconds, 3),
         "only": results.plan.only,
@@ -94,8 +94,7 @@ def build_report(results: Results, detailed_topics: Sequence[str], out: Path) ->
     }
     failure = "; ".join(f"“{result.mode}” broke its guarantee" for result in results.modes if result.is_violation)
     plots = {name: partial(draw, rows=cells) for name, draw in PLOTS.items()} if cells else {}
-    page = partial(write_page, results=results, sections=ranked_sections)
-    return Report("replication", document, text, summary, POINTS, page=page, plots=plots, failure=failure)
+    return Report("replication", document, content, POINTS, plots=plots, failure=failure)
 
 
 def _list_ratios(results: Results, topic: str) -> list[Document]:

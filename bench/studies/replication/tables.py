@@ -1,6 +1,9 @@
 """The report's tables that belong to no sweep, such as the counts by replication factor and the weaker modes."""
 
-from tenfold.bench.harness.text import Table, format_ms, format_replicas
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from tenfold.bench.harness.text import format_ms, format_replicas
 from tenfold.bench.studies.replication.findings import describe_anomalies
 from tenfold.bench.studies.replication.freshness import DELAYS_MS
 from tenfold.bench.studies.replication.modes import LeaderFault
@@ -8,7 +11,15 @@ from tenfold.bench.studies.replication.plan import format_callers
 from tenfold.bench.studies.replication.results import Results
 
 
-def tabulate_counts(results: Results) -> Table:
+class Figures(NamedTuple):
+    """A table as the JSON has it. The first column has the rows' labels."""
+
+    title: str
+    columns: Sequence[str]
+    rows: Sequence[Sequence[str]]
+
+
+def tabulate_counts(results: Results) -> Figures:
     rows = [
         [
             f"{format_replicas(case.setup.replicas)}, {format_callers(case.callers)}",
@@ -18,34 +29,34 @@ def tabulate_counts(results: Results) -> Table:
         ]
         for case, counts in results.counts.items()
     ]
-    return Table("Per put, on all nodes together", ["", "Raft messages", "their bytes", "fsyncs"], rows)
+    return Figures("Per put, on all nodes together", ["", "Raft messages", "their bytes", "fsyncs"], rows)
 
 
-def tabulate_freshness(results: Results) -> Table:
+def tabulate_freshness(results: Results) -> Figures:
     rows = [
         [curve.label, *(f"{point.fresh} of {point.reads}" for point in curve.points)] for curve in results.freshness
     ]
-    return Table("Fresh reads, by the time since the write", ["", *(f"from {ms} ms" for ms in DELAYS_MS)], rows)
+    return Figures("Fresh reads, by the time since the write", ["", *(f"from {ms} ms" for ms in DELAYS_MS)], rows)
 
 
-def tabulate_modes(results: Results) -> Table:
+def tabulate_modes(results: Results) -> Figures:
     rows = [
         [mode, format_ms(p50_ms), *(describe_anomalies(mode, tallies[fault]) for fault in LeaderFault)]
         for mode, p50_ms, tallies in results.modes
     ]
-    return Table("Latency and anomalies by mode", ["", "median latency", *map(str, LeaderFault)], rows)
+    return Figures("Latency and anomalies by mode", ["", "median latency", *map(str, LeaderFault)], rows)
 
 
-def tabulate_follower_faults(results: Results) -> Table:
+def tabulate_follower_faults(results: Results) -> Figures:
     rows = [
         [row.fault, f"{row.slow_puts} of {row.puts}", *map(format_ms, (row.p50_ms, row.p99_ms, row.max_ms))]
         for row in results.follower_faults
     ]
     columns = ["", "slow in the worst trial", "median", "p99", "longest"]
-    return Table("Puts from the moment of one follower's fault", columns, rows)
+    return Figures("Puts from the moment of one follower's fault", columns, rows)
 
 
-def tabulate_recovery(results: Results) -> Table:
+def tabulate_recovery(results: Results) -> Figures:
     rows = [
         [
             f"{size.data_mib} MiB",
@@ -59,4 +70,4 @@ def tabulate_recovery(results: Results) -> Table:
         for size in results.recovery
     ]
     columns = ["", "copy", "idle rebuild", "with clients", "p99 before", "p99 meanwhile", "longest put", "failed puts"]
-    return Table("Data of the lost replica", columns, rows)
+    return Figures("Data of the lost replica", columns, rows)

@@ -6,7 +6,7 @@ from textwrap import fill
 
 from tenfold.bench.harness.points import Rows
 from tenfold.bench.harness.report import Document, Report
-from tenfold.bench.harness.text import Block, Column, render_rows
+from tenfold.bench.harness.text import Column, render_rows
 from tenfold.bench.studies.scale.measurement import CALLERS_PER_NODE, REPLICAS, Measurement
 from tenfold.client.cli.layout import prose_width
 from tenfold.cluster.limits import DEFAULT
@@ -53,7 +53,7 @@ def to_document(real: Sequence[Measurement], simulated: Sequence[Measurement]) -
 
 def build_report(real: Sequence[Measurement], simulated: Sequence[Measurement]) -> Report:
     document = to_document(real, simulated)
-    parts: list[Block] = []
+    parts: list[str] = []
     if real:
         parts += [f"Real nodes\n{render_rows((*SIZE, *CPU), document['real'])}"]
         parts += [render_rows((*SIZE, *MESSAGES, *PLACEMENT), document["real"])]

@@ -16,6 +16,12 @@ class Document:
         self.sections = element("", sections)
         self._page = page or Page()
 
+    def with_warning(self, warning: str) -> Document:
+        """Return the report with this warning at its top, unless the warning is empty or the report has one."""
+        if not warning or self.heading.warning:
+            return self
+        return Document(self.heading._replace(tone="warning", warning=warning), self.sections, self._page)
+
     def to_text(self, detail: Detail = Detail.SCREEN) -> str:
         return "\n\n".join(filter(None, [render_heading(self.heading, detail), render_text(self.sections, detail)]))
 

@@ -8,6 +8,8 @@ from tenfold.bench.harness.folders import read_run
 from tenfold.bench.harness.host import WINDOWS_MAX, check_host
 from tenfold.bench.harness.report import Report
 from tenfold.bench.studies.diff.differences import compare_runs
+from tenfold.chaos.base.report.document import Document
+from tenfold.chaos.base.report.page import Heading
 from tenfold.client.cli.output import Output
 from tests.bench.busy_host import set_other_programs
 
@@ -28,11 +30,9 @@ WARNING = "other programs took 90%"
 def test_a_busy_host_is_named_in_every_form_of_the_report(
     shares, is_virtual_time, warns, monkeypatch, tmp_path, capsys
 ):
-    def write_page(path, host_warning):
-        path.write_text(host_warning)
-
+    content = Document(Heading("", "Trial", "good", "It ran.", [], []), [])
     set_other_programs(monkeypatch, *shares)
-    report = Report("trial", {"rate": 1}, ["figures"], page=write_page, is_virtual_time=is_virtual_time)
+    report = Report("trial", {"rate": 1}, content, is_virtual_time=is_virtual_time)
     report.publish(Output(json_wanted=True), tmp_path, check_host())
     document, notes = capsys.readouterr()
     assert (json.loads(document)["other_programs_cpu"] == 0.9) == warns

@@ -18,6 +18,7 @@ from tenfold.bench.studies.load import command
 from tenfold.bench.studies.load.curve import Curve, Setup, summarize_step
 from tenfold.bench.studies.load.limits import find_limit
 from tenfold.bench.studies.load.options import WorkloadOptions, parse_load
+from tenfold.bench.studies.load.page import build_document
 from tenfold.bench.studies.load.results import Results
 from tenfold.bench.studies.load.utilization import LoopTime
 from tenfold.bench.studies.load.workload_file import FileLoad, FileSteps
@@ -356,9 +357,8 @@ def place_leaders(*medians_ms):
 
 
 def test_a_latency_is_counted_as_within_only_near_its_minimum():
-    summary = Results(
-        "puts", default_load("kv"), [search(lambda rate: min(rate, 500))], place_leaders(96, 97, 50, 5)
-    ).render_summary()
+    results = Results("puts", default_load("kv"), [search(lambda rate: min(rate, 500))], place_leaders(96, 97, 50, 5))
+    summary = build_document(results).to_text()
     assert "97.0 ms (80)" in summary and "2 of 4 median" in " ".join(summary.split())
     assert "ap to eu 140 ms" in " ".join(summary.split())
     assert "us down: a shard loses its majority" in summary

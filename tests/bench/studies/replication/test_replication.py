@@ -23,7 +23,7 @@ from tenfold.bench.studies.replication.cases import SLOW_FOLLOWER_MS, Case, Foll
 from tenfold.bench.studies.replication.findings import NO_CLEAR_DIFFERENCE, UNCONFIRMED, compare_latencies
 from tenfold.bench.studies.replication.follower_faults import FollowerFault, summarize_trials
 from tenfold.bench.studies.replication.freshness import FreshnessCurve, measure_freshness
-from tenfold.bench.studies.replication.page import build_sections, write_page
+from tenfold.bench.studies.replication.page import build_document, build_sections
 from tenfold.bench.studies.replication.plan import SWEPT_TOPICS, Metric, Plan, Series
 from tenfold.bench.studies.replication.results import Results, compare_neighbours
 from tenfold.bench.studies.replication.runner import sample_until_narrow, schedule_steps
@@ -50,7 +50,7 @@ def test_the_report_is_json_text_a_page_and_plots_if_matplotlib_is_installed(run
     assert first_cell.items() <= report["cells"][0].items()
     works = {"put", "batch of 100", "get, linearizable", "get, lease", "get, stale"}
     assert {cell["work"] for cell in report["cells"]} == works
-    assert written.pop("replication.txt").read_text().splitlines()[2].split()[:5] == ["1", "put", "1", "1000", "1.00"]
+    assert " 1 put 1 1000 1.00 " in " ".join(written.pop("replication.txt").read_text().split())
     assert "What does a slow link cost?" in written.pop("replication.html").read_text()
     assert written.keys() == (PLOTS if plots else set())
     for path in written.values():
@@ -153,7 +153,7 @@ async def test_a_far_follower_is_stale_at_first_and_the_mixes_run_on_a_real_clus
     assert all(phase.latencies and not phase.failures for phase in phases.values())
     model = model_results(plan, ideal_ms)
     results = replace(model, freshness=[near, far], rounds=model.rounds | {case: [phases[case]] for case in cases})
-    write_page(tmp_path / "page.html", results, build_sections(results))
+    build_document(results, build_sections(results)).write_page(tmp_path / "page.html")
     assert "% fresh, 80 ms round trip" in (tmp_path / "page.html").read_text()
 
 

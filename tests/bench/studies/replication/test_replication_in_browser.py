@@ -6,7 +6,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tenfold.bench.studies.replication.cases import Case, Setup, Work
-from tenfold.bench.studies.replication.page import build_sections, write_page
+from tenfold.bench.studies.replication.page import build_document, build_sections
 from tenfold.bench.studies.replication.plan import Plan
 from tests.bench.studies.replication.model import model_results, with_latencies
 from tests.browser import browser, page
@@ -35,7 +35,7 @@ def test_the_page_draws_every_chart_by_itself(page, tmp_path):
     results = model_results(PLAN, lambda case: 3 + case.setup.rtt_ms)
     sections = build_sections(results)
     path = tmp_path / "page.html"
-    write_page(path, results, sections)
+    build_document(results, sections).write_page(path)
     requests = []
     page.on("request", lambda request: requests.append(request.url))
     page.goto(path.as_uri())
@@ -61,7 +61,7 @@ def test_the_page_draws_every_chart_by_itself(page, tmp_path):
 def test_a_chart_draws_the_ranges_and_fades_a_slope_between_overlapping_ones(page, tmp_path, three_ms, faint_lines):
     latencies_ms = {Case(Work.PUT, Setup(1)): [5.8, 9, 19.9], Case(Work.PUT, Setup(3)): three_ms}
     results = with_latencies(model_results(PLAN, lambda case: 3), latencies_ms)
-    write_page(tmp_path / "page.html", results, build_sections(results))
+    build_document(results, build_sections(results)).write_page(tmp_path / "page.html")
     page.goto((tmp_path / "page.html").as_uri())
     plot = page.locator(".chart-plot").first
     expect(plot.locator(".chart-range")).to_have_count(2)

@@ -8,6 +8,9 @@ import pytest
 
 from tenfold.bench.studies.replication.cases import Case, Setup, Work
 from tenfold.bench.studies.replication.report import build_report
+from tenfold.chaos.base.report.markup import (
+    Detail,
+)
 from tests.bench.busy_host import set_other_programs
 from tests.bench.studies.replication.model import ideal_ms, model_results, run, with_latencies
 
@@ -30,8 +33,8 @@ def page_path(tmp_path):
 def test_replicas_and_a_round_trip_are_answered_together_in_the_summary_and_the_first_chart(run, page_path):
     run("--replicas=3,5", "--rtt=20ms")
     answer = "“put, 20 ms round trip” takes 23.0 ms with 3 replicas and 25.0 ms with 5 replicas."
-    summary = build_report(model_results(run.plan, ideal_ms), ["replicas", "rtt"], page_path.parent).summary
-    assert answer in " ".join(summary.partition("\n\n")[0].split())
+    summary = build_report(model_results(run.plan, ideal_ms), ["replicas", "rtt"]).to_text(Detail.SCREEN)
+    assert answer in " ".join(summary.split("\n\n")[1].split())
     assert answer in page_path.read_text().partition("</header>")[0]
     chart = first_chart(page_path)
     assert chart["ticks"] == [[3, "3 replicas"], [5, "5 replicas"]]
@@ -77,14 +80,14 @@ def test_the_summary_names_overlapping_rounds_and_the_chart_has_their_ranges(run
     run("--only=replicas", "--service=keys")
     plan = replace(run.plan, replicas=(3, 5))
     latencies_ms = {Case(Work.PUT, Setup(3)): [5.8, 9, 19.9], Case(Work.PUT, Setup(5)): five_ms}
-    report = build_report(with_latencies(model_results(plan, ideal_ms), latencies_ms), [], page_path.parent)
-    summary = " ".join(report.summary.split())
+    report = build_report(with_latencies(model_results(plan, ideal_ms), latencies_ms), [])
+    summary = " ".join(report.to_text(Detail.SCREEN).split())
     assert caveat in summary and ("the ranges are" in summary) == bool(caveat)
-    report.page(page_path, host_warning="")
+    report.content.write_page(page_path)
     assert first_chart(page_path)["series"][0]["ranges"][0] == pytest.approx([0, 0.0058, 0.0199])
 
 
 def test_the_page_of_a_busy_host_warns_first(run, page_path, monkeypatch):
     set_other_programs(monkeypatch, 0.8)
     run("--only=replicas", "--service=keys")
-    assert re.search(r"tone-warning.*?<ul><li>Warning: the host was busy", page_path.read_text().partition("<main")[2])
+    assert re.search(r"tone-warning.*?warning.>Warning: the host was busy", page_path.read_text().partition("<main")[2])

@@ -6,11 +6,13 @@ import sys
 
 import pytest
 
-from tenfold.bench.harness.text import render_blocks
 from tenfold.bench.studies.scale.command import parse_sizes
 from tenfold.bench.studies.scale.measurement import QUICK, Measurement, Work
 from tenfold.bench.studies.scale.results import build_report, name_first_limit, to_document
 from tenfold.bench.studies.scale.testbeds import measure_simulated
+from tenfold.chaos.base.report.markup import (
+    Detail,
+)
 from tenfold.cluster.errors import TenfoldError
 
 
@@ -45,7 +47,7 @@ def test_throughput_is_projected_from_the_busiest_node_and_only_for_real_nodes()
     assert [round(size["projected_writes_per_s"]) for size in document["real"]] == [4500, 5000]
     assert (document["real"][1]["busiest_cpu_ratio"], document["real"][1]["ideal_ratio"]) == pytest.approx((0.5, 0.25))
     assert "projected_writes_per_s" not in document["simulated"][0]
-    assert "projected, not measured" in " ".join(render_blocks(build_report(real, simulated).text).split())
+    assert "projected, not measured" in " ".join(build_report(real, simulated).to_text(Detail.SCREEN).split())
 
 
 @pytest.mark.parametrize("text", ["", "2", "16", "3,,6", "three", "-3", "３", "9" * 5000])
