@@ -22,8 +22,9 @@ from tenfold.chaos.selftest.history import read_history
 from tenfold.chaos.selftest.report.experiment_page import REPORT, write_reports
 from tenfold.chaos.watch.display import Display, JsonLines, choose_display
 from tenfold.chaos.watch.lane import wait_for
+from tenfold.chaos.watch.stores import DEADLINE_S
 from tenfold.chaos.watch.verdict import check_watch
-from tenfold.chaos.watch.watcher import DEADLINE_S, Watcher
+from tenfold.chaos.watch.watcher import Watcher
 from tenfold.client.cli.lookup import connect
 from tenfold.client.cli.output import USAGE_ERROR_CODES, Exit, Failure, Output, discard_output, fail, note
 from tenfold.client.core.tasks import cancel_and_wait

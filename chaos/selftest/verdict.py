@@ -123,6 +123,7 @@ def check_history(history: History, path: Path) -> CheckResult:
         settings=describe_settings(history.header),
         zones=measure_zones(history, getattr(check.workloads.get(LOCK_WORKLOAD), "lock_waits", ())),
         faults=find_reported_faults(history),
+        is_of_program=bool(history.program),
         overloaded_share=measure_overload(history),
         disturbances=Disturbances(history),
         guarantees=withdraw_overlapping(with_advice_on_timeline(check.guarantees, history)),

@@ -15,9 +15,9 @@ from tenfold.chaos.selftest.history import LockFacts, Operation
 from tenfold.chaos.watch.figures import LOCK, LockFigures, Tone
 from tenfold.chaos.watch.journal import Journal
 from tenfold.chaos.watch.lane import wait_for
-from tenfold.chaos.watch.lock_check import KILLED, POLL, POLLS_OF_DEAD_HOLDER_MAX, find_conflict
+from tenfold.chaos.watch.lock_check import POLL, POLLS_OF_DEAD_HOLDER_MAX, find_conflict
 from tenfold.chaos.watch.refusals import Refusals
-from tenfold.chaos.watch.totals import HOLD
+from tenfold.chaos.watch.totals import HOLD, KILLED
 from tenfold.client.client import Client
 from tenfold.client.core.tasks import cancel_and_wait
 from tenfold.client.lock.arguments import LockOptions

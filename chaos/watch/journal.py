@@ -14,8 +14,12 @@ from typing import NamedTuple
 
 import msgspec
 
+from tenfold.chaos.base.outage import Outage, merge_outages
+from tenfold.chaos.base.outage_meter import Silence
 from tenfold.chaos.selftest.checkers.disturbances import ELECTED
+from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
 from tenfold.chaos.selftest.checkers.node_health import STARVED
+from tenfold.chaos.selftest.checkers.outage_causes import Explainer
 from tenfold.chaos.selftest.checkers.outage_evidence import BROKEN_LINKS
 from tenfold.chaos.selftest.history import (
     CLUSTER,
@@ -33,6 +37,7 @@ from tenfold.chaos.watch.meter import Meter
 from tenfold.chaos.watch.refusals import REFUSED
 from tenfold.chaos.watch.totals import GET, Totals, count_totals
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.topology import Topology
 
 WINDOW_S = 300
 DROPPED_AT_ONCE_NS = 2 * 10**9
@@ -41,6 +46,7 @@ FAULTS_KEPT_LONGER_NS = 10 * 10**9
 PINNED_MAX = 1000
 """For each service. Further losses are only counted."""
 FAULTS_MAX = 1000
+OUTAGES_MAX = 2000
 NO_LOCK = LockFacts()
 """Shared by the operations of other services, to save memory."""
 
@@ -57,6 +63,11 @@ class Summary(msgspec.Struct, frozen=True):
     """Why the run cannot be `ok`, if its history does not show that."""
     warm_since_ns: int = 0
     """Until then, the nodes were loading their services."""
+    dropped_nouns: dict[str, int] = {}
+    """The `dropped_faults` by their names in a report."""
+    outages: list[Outage] | None = None
+    """Those of the whole run, if the history is incomplete. `dropped_outages` counts the shortest beyond those."""
+    dropped_outages: int = 0
 
 
 @dataclass(slots=True)
@@ -87,6 +98,7 @@ class Journal:
         self._start_ns = clock()
         self.meter = Meter(self.now_ns)
         self.faults = deque[ObservedFault]()
+        self.election_timeout_s = Topology().election_timeout_s
         self._order = itertools.count()
         self._filed = deque[_Filed]()
         self._pinned: dict[int, Operation] = {}
@@ -99,7 +111,9 @@ class Journal:
         self._broken_links = deque[Event]()
         self._own_stalls = deque[Event]()
         self._dropped = defaultdict[str, Totals](Totals)
-        self._dropped_faults = 0
+        self._dropped_faults = Counter[str]()
+        self._old_outages: list[Outage] = []
+        self._dropped_outages = 0
         self._complete_since_ns = 0
 
     def now_ns(self) -> int:
@@ -191,7 +205,24 @@ class Journal:
         for service in dict.fromkeys(operation.workload for operation in old):
             self._dropped[service] += count_totals(history.for_workload(service))
         self._complete_since_ns = cutoff_ns
+        self._explain_old_outages(cutoff_ns)
         self._drop_faults(cutoff_ns - FAULTS_KEPT_LONGER_NS)
+
+    def _explain_old_outages(self, cutoff_ns: int) -> None:
+        """Find the causes of the silences before the window, while their evidence is still there."""
+        silences = []
+        while self.meter.unexplained and self.meter.unexplained[0].end_ns < cutoff_ns:
+            silences.append(self.meter.unexplained.popleft())
+        self._old_outages += self.explain(silences) if silences else ()
+        if len(self._old_outages) > OUTAGES_MAX:
+            self._old_outages.sort(key=lambda outage: -outage.duration_s)
+            self._dropped_outages += len(merge_outages(self._old_outages[OUTAGES_MAX // 2 :]))
+            del self._old_outages[OUTAGES_MAX // 2 :]
+
+    def _drop_fault(self, fault: ObservedFault) -> None:
+        self.faults.remove(fault)
+        if noun := FaultPeriod(fault.step, fault.target, fault.note, 0, 0).counted_noun:
+            self._dropped_faults[noun] += 1
 
     def _is_pinned(self, operation: Operation) -> bool:
         return operation.invoked in self._pinned
@@ -200,11 +231,9 @@ class Journal:
         """Drop the faults and the changes before the window, whose outages the history could no longer show."""
         for fault in [fault for fault in self.faults if fault.end_ns is not None and not self._pinned]:
             if (fault.end_ns or 0) < cutoff_ns:
-                self.faults.remove(fault)
-                self._dropped_faults += 1
+                self._drop_fault(fault)
         while len(self.faults) > FAULTS_MAX:  # Beside a violation they stay for longer, because they may explain it.
-            self.faults.popleft()
-            self._dropped_faults += 1
+            self._drop_fault(self.faults[0])
         for events in (*self._leaders.values(), self._broken_links, self._own_stalls):
             while len(events) > 1 and events[1].time < cutoff_ns:
                 events.popleft()
@@ -217,9 +246,19 @@ class Journal:
 
     def to_history(self, operations: Iterable[Operation]) -> History:
         """Return these operations with the faults so far."""
-        header = make_header(0, {}, {"replicas": self._replicas_for_header()})
+        header = make_header(
+            0, {}, {"replicas": self._replicas_for_header(), "election_timeout_s": self.election_timeout_s}
+        )
         faults = sorted(self._fault_events(), key=lambda event: event.time)
         return History(header, list(operations), faults, self.now_ns(), cluster_events=list(self._observations()))
+
+    def explain(self, silences: Iterable[Silence]) -> list[Outage]:
+        """Return the silences that are outages, with their causes."""
+        return Explainer(self.to_history(())).explain(silences)
+
+    def _all_outages(self) -> list[Outage]:
+        recent = self.explain([*self.meter.unexplained, *self.meter.lasting_silences()])
+        return sorted([*self._old_outages, *recent], key=lambda outage: outage.start_s)
 
     def _observations(self) -> Iterator[Event]:
         return itertools.chain(self._moves, *self._leaders.values(), self._broken_links, self._own_stalls)
@@ -232,10 +271,13 @@ class Journal:
         summary = Summary(
             dict(self._dropped),
             self._complete_since_ns,
-            self._dropped_faults,
+            self._dropped_faults.total(),
             round(1000 * self.meter.longest_outage_s, 1),
             list(unchecked),
             self.meter.warm_since_ns or 0,
+            dict(self._dropped_faults),
+            self._all_outages() if self._dropped else None,
+            self._dropped_outages,
         )
         options = {"loads": list(self.meter.services), WATCHER_OPTION: msgspec.to_builtins(summary)}
         header = make_header(seed, options, {**cluster, "replicas": self._replicas_for_header()})

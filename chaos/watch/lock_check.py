@@ -11,16 +11,15 @@ from itertools import pairwise
 
 from tenfold.chaos.base.report.markup import format_count, format_duration
 from tenfold.chaos.nemesis.effects import Effect
-from tenfold.chaos.selftest.checkers.fault_periods import find_fault_periods
+from tenfold.chaos.nemesis.entry import KILL_HOLDER
+from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_fault_periods
 from tenfold.chaos.selftest.checkers.guarantees import Assessment
 from tenfold.chaos.selftest.checkers.result import Witness
 from tenfold.chaos.selftest.history import History, Operation
 from tenfold.chaos.selftest.services.lock.guarantees import EXCLUSIVE, EXPIRES, NEVER_EARLY
-from tenfold.chaos.watch.totals import HOLD
+from tenfold.chaos.watch.totals import HOLD, KILLED
 
 POLL = "check"
-KILLED = "KILLED"
-"""The `error` of a hold whose worker stopped without releasing the lock."""
 POLLS_OF_DEAD_HOLDER_MAX = 120
 """Polls are at least a quarter of a second apart, so this many answered ones take ten times as long as the lease."""
 NO_DEAD_HOLDER = "watch until a holder has been killed, and its lease has run out"
@@ -52,6 +51,11 @@ def _holds(history: History) -> list[Operation]:
     return [operation for operation in history.operations if operation.f == HOLD and operation.type == "ok"]
 
 
+def find_killed_holders(history: History) -> list[FaultPeriod]:
+    killed = (hold for hold in _holds(history) if hold.error == KILLED)
+    return [FaultPeriod(KILL_HOLDER, str(hold.value), "", hold.done_ns, hold.done_ns) for hold in killed]
+
+
 def find_conflicts(history: History) -> list[Witness]:
     """Return a violation for each grant that the cluster has lost."""
     return list(filter(None, (find_conflict(*pair, history) for pair in pairwise(_holds(history)))))
@@ -71,17 +75,19 @@ def find_endless_leases(history: History) -> Iterator[Witness]:
             yield Witness(text, (hold, polls[-1]), "A dead holder's lease did not end", guarantee=EXPIRES.name)
 
 
-def assess_lock(history: History, violations: Sequence[Witness]) -> list[Assessment]:
+def assess_lock(history: History, violations: Sequence[Witness], earlier_kills: int = 0) -> list[Assessment]:
+    """`earlier_kills` counts the killed holders that the history no longer has. It keeps all that show a violation."""
     handovers = list(pairwise(_holds(history)))
     delays_s = [(later.invoked_ns - dead.done_ns) / 1e9 for dead, later in handovers if dead.error == KILLED]
-    slowest = format_duration(max(delays_s, default=0))
-    leases = format_count(len(delays_s), "lease")
+    slowest = f", at most {format_duration(max(delays_s, default=0))} after the holder was killed"
+    expiries = len(delays_s) + earlier_kills
+    leases = format_count(expiries, "lease")
     return [
         EXCLUSIVE.assess(len(handovers), f"{format_count(len(handovers), 'handover')} without an overlap", violations),
         EXPIRES._replace(advice=NO_DEAD_HOLDER).assess(
-            len(delays_s), f"{leases} ran out, at most {slowest} after the holder was killed", violations
+            expiries, f"{leases} ran out{'' if earlier_kills else slowest}", violations
         ),
         NEVER_EARLY._replace(advice=NO_DEAD_HOLDER).assess(
-            len(delays_s), f"{leases} lasted as long as promised after the holder was killed", violations
+            expiries, f"{leases} lasted as long as promised after the holder was killed", violations
         ),
     ]

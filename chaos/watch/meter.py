@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from tenfold.chaos.base.outage import Outage
 from tenfold.chaos.base.outage_meter import OutageMeter, Part, Silence
 from tenfold.chaos.base.report.markup import format_count, format_duration
-from tenfold.chaos.selftest.checkers.outages import LONG_OUTAGE_MS, was_answered
+from tenfold.chaos.selftest.checkers.outages import LONG_OUTAGE_MS, SHORT_OUTAGE_MS, was_answered
 from tenfold.chaos.selftest.history import Operation
 from tenfold.chaos.watch.figures import TITLES, ServiceFigures, StalledShard
 from tenfold.cluster.local.lost_shards import name_shards
@@ -62,6 +62,8 @@ class Meter:
         self._recent = deque[Silence]()  # those of the last `FAULT_MARGIN_NS` that belong to no incident
         self._incident: _Incident | None = None
         self._longest_ended_ns = 0
+        self.unexplained = deque[Silence]()
+        """The silences that may be outages, in the order of their ends, until the journal takes them."""
         self.warm_since_ns: int | None = None
         """When the warm-up ended. A silence that ends earlier counts only if it has errors."""
 
@@ -103,6 +105,8 @@ class Meter:
         if self.warm_since_ns is None and not silence.errors:
             return
         self._longest_ended_ns = max(self._longest_ended_ns, silence.length_ns)
+        if silence.length_ns >= SHORT_OUTAGE_MS * 1_000_000:
+            self.unexplained.append(silence)
         if self._incident is None and silence.length_ns >= LONG_SILENCE_NS:
             self._incident = _Incident(silence.end_ns + SECOND_NS)
         if self._incident is not None:
@@ -117,8 +121,11 @@ class Meter:
     @property
     def longest_outage_s(self) -> float:
         """The longest silence so far, including those that have not ended."""
-        lasting_ns = [silence.length_ns for silence in self._shards.lasting(self._now_ns())]
+        lasting_ns = [silence.length_ns for silence in self.lasting_silences()]
         return max([self._longest_ended_ns, *lasting_ns]) / SECOND_NS
+
+    def lasting_silences(self) -> list[Silence]:
+        return self._shards.lasting(self._now_ns())
 
     def end_warm_up(self) -> None:
         """Count all silences from now on. A fault also ends the warm-up."""
@@ -153,7 +160,7 @@ class Meter:
         return f"{stop}, and have resumed. {errors} Cause: {longest.cause}{longest.reason}.", True
 
     def _noticeable_silences(self) -> list[Silence]:
-        lasting = self._shards.lasting(self._now_ns())
+        lasting = self.lasting_silences()
         return [silence for silence in lasting if silence.errors or silence.length_ns >= WAITING_NS]
 
     # -- figures -------------------------------------------------------------------------------------------------------

@@ -24,6 +24,8 @@ WARM_UP_KEYS = 64
 """So many keys are nearly certain to reach every node."""
 PEEKED_MAX = 100
 VISIBILITY_S = 1.0
+DEADLINE_S = 5.0
+"""The deadline that the watcher's client should have. It outlasts an election, and bounds the wait at the end."""
 LARGE_BLOB_EVERY = 16
 LARGE_BLOB_BYTES = 40_000
 """Such an object is stored in files of its own, and a small one with its bucket's metadata."""
@@ -180,7 +182,7 @@ class StreamStore:
 
 
 class BlobStore:
-    """Objects of one bucket."""
+    """Objects of one bucket. The client's default deadline does not limit a transfer, so each call names it."""
 
     def __init__(self, client: Client, bucket: str, shard: int) -> None:
         self._client = client.blob
@@ -196,10 +198,11 @@ class BlobStore:
 
     async def write(self, item: Item) -> None:
         is_large = next(self._writes) % LARGE_BLOB_EVERY == 0
-        await self._client.put(self._bucket, item.name, item.name.ljust(LARGE_BLOB_BYTES if is_large else 0))
+        data = item.name.ljust(LARGE_BLOB_BYTES if is_large else 0)
+        await self._client.put(self._bucket, item.name, data, deadline_s=DEADLINE_S)
 
     async def read(self, item: Item) -> str | None:
-        return _decode(await self._client.get(self._bucket, item.name))
+        return _decode(await self._client.get(self._bucket, item.name, deadline_s=DEADLINE_S))
 
     async def remove(self, items: Sequence[Item]) -> None:
         await self._client.delete(self._bucket, [item.name for item in items])

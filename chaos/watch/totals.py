@@ -13,6 +13,8 @@ GET = "get"
 """The write of an item, and a read of it. Each item is a register with one write, so its version is always 1."""
 HOLD = "believe"
 """The time in which a worker relies on the lock. It is no request, but it counts as an acknowledged write."""
+KILLED = "KILLED"
+"""The `error` of a hold whose worker stopped without releasing the lock."""
 
 
 class Totals(msgspec.Struct, frozen=True):
@@ -25,6 +27,7 @@ class Totals(msgspec.Struct, frozen=True):
     lost: int = 0
     survived: int = 0
     """The writes that were acknowledged before a fault hit a replica of their shard, and were read back after it."""
+    killed_holders: int = 0
 
     def __add__(self, other: Totals) -> Totals:
         pairs = zip(msgspec.structs.astuple(self), msgspec.structs.astuple(other), strict=True)
@@ -50,6 +53,7 @@ def count_totals(history: History) -> Totals:
         acknowledged=sum(operation.f in (PUT, HOLD) and operation.type == "ok" for operation in operations),
         failed=sum(operation.type == "fail" for operation in operations),
         unknown=sum(operation.type == "info" for operation in operations),
+        killed_holders=sum(operation.error == KILLED for operation in operations),
         lost=sum(read.value != write.value for write, read in pairs),
         survived=sum(read.value == write.value and has_met_fault(write, read) for write, read in pairs),
     )

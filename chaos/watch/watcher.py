@@ -4,17 +4,14 @@ import asyncio
 import os
 import time
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from random import Random, SystemRandom
 from typing import NamedTuple
 
-from tenfold.chaos.base.outage import Outage
-from tenfold.chaos.base.outage_meter import Silence
 from tenfold.chaos.base.report.markup import format_count, format_duration
 from tenfold.chaos.selftest.checkers.leaders import LAG_MS_MIN
-from tenfold.chaos.selftest.checkers.outage_causes import Explainer
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
 from tenfold.chaos.watch.figures import LOCK, TITLES, Figures, Notice, Tone
 from tenfold.chaos.watch.holders import Holders
@@ -37,8 +34,6 @@ from tenfold.client.client import Client
 from tenfold.client.core.tasks import cancel_and_wait
 from tenfold.cluster.errors import TenfoldError
 
-DEADLINE_S = 5.0
-"""The deadline that the watcher's client should have. It outlasts an election, and bounds the wait at the end."""
 KEY_WRITES_PER_S = 20
 KEY_PAUSE_S_MIN = 0.25
 CONTAINER_PAUSE_S = 0.8
@@ -194,7 +189,8 @@ class Watcher:
 
     def _announce_news(self, *, is_last: bool) -> None:
         meter = self._journal.meter
-        text, is_outage = meter.take_ended_outage(self._explain)
+        self._journal.election_timeout_s = self._router.placement.topology.election_timeout_s
+        text, is_outage = meter.take_ended_outage(self._journal.explain)
         if text:
             self._last_outage = text if is_outage or not self._has_had_outage else self._last_outage
             self._has_had_outage |= is_outage
@@ -208,11 +204,6 @@ class Watcher:
             self._announce(
                 f"Lost {format_count(sum(new_losses.values()), 'acknowledged write')}: {by_service}.", Tone.BAD
             )
-
-    def _explain(self, silences: Sequence[Silence]) -> list[Outage]:
-        history = self._journal.to_history(())
-        history.header.cluster["election_timeout_s"] = self._router.placement.topology.election_timeout_s
-        return Explainer(history).explain(silences)
 
     async def _keep_renewing(self) -> None:
         while True:

@@ -118,6 +118,7 @@ def check_and_draw(history: History, path: Path) -> tuple[CheckResult, Run]:
         result=FileResult(**asdict(check.result), warnings=warnings),
         low_confidence_reasons=warnings,
         low_confidence_label="warning",
+        is_of_program=True,
         ended_early=has_ended_early,
         witnesses=lambda: _with_story(violations, history, run),
         sections=lambda page: page_only(workload_sections(page, history, run)),

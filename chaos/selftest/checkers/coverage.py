@@ -26,6 +26,7 @@ from tenfold.chaos.selftest.history import INTERRUPTED, NEVER_NS, Event, History
 from tenfold.cluster.errors import Code
 from tenfold.cluster.types import META_SHARD
 
+BUSY_HINT = "; this machine was too busy for most of the run"
 SETTLED_AFTER_NS = 5 * SECOND_NS
 """How long after a node's recovery every service should work again."""
 UNEXPLAINED_ERRORS_MIN = 10
@@ -123,7 +124,7 @@ def _was_spared(request: Operation, excuses: Excuses, steady: SteadyShards) -> b
 
 def _busy_hint(history: History) -> str:
     """Return a clause on the likely cause of timeouts if the observer lagged for most of the run, or else nothing."""
-    return "; this machine was too busy for most of the run" if was_starved(history, 0, history.end_ns) else ""
+    return BUSY_HINT if was_starved(history, 0, history.end_ns) else ""
 
 
 def _is_service_error(operation: Operation) -> bool:

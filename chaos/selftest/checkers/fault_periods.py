@@ -8,12 +8,19 @@ fault explains.
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from types import MappingProxyType
 
-from tenfold.chaos.nemesis.catalog import explain_fault, step_named
+from tenfold.chaos.nemesis.catalog import CLOSED_PORT_NOTE, explain_fault, step_named
 from tenfold.chaos.nemesis.effects import Step
+from tenfold.chaos.nemesis.faults.disk import WIPED_NOTE, Wipe
+from tenfold.chaos.nemesis.faults.membership import DESTROYED_NOTE
 from tenfold.chaos.selftest.history import History
 
 _Subject = tuple[str, int | None]
+NOUNS_BY_NOTE = MappingProxyType(
+    {WIPED_NOTE: Wipe.noun, DESTROYED_NOTE: "destroyed node", CLOSED_PORT_NOTE: "disconnection"}
+)
+"""A history records these as other faults with a note."""
 
 
 @dataclass(slots=True)
@@ -57,11 +64,27 @@ class FaultPeriod:
         return step_named(self.kind)
 
     @property
+    def is_of_holder(self) -> bool:
+        return self.kind.endswith("-holder")
+
+    @property
+    def counted_noun(self) -> str:
+        """Empty for a step that a report does not count as a fault, such as the wait for a repair."""
+        return (
+            self.noun if self.is_of_holder else NOUNS_BY_NOTE.get(self.note) or self.step.noun or self.step.summary_noun
+        )
+
+    @property
+    def noun(self) -> str:
+        """The one name that a report has for this fault. That of `pause-holder` is `pause`."""
+        role = "holder" if self.is_of_holder else self.target.partition("-")[0]  # `worker` in `worker-3`
+        named = NOUNS_BY_NOTE.get(self.note) or self.step.noun or self.step.summary_noun
+        return named or self.kind.removesuffix(f"-{role}")
+
+    @property
     def label(self) -> str:
-        """The kind and the target. The kind `pause-holder` with the target `holder-3` gives `pause holder-3`."""
-        role, _, _ = self.target.partition("-")  # `holder` in `holder-3`
-        kind = self.kind.removesuffix(f"-{role}")
-        return f"{kind} {self.target}"
+        """A text such as `pause holder-3`."""
+        return f"{self.noun} {self.target}"
 
     @property
     def meaning(self) -> str:

@@ -39,7 +39,7 @@ from tenfold.cluster.types import META_SHARD
 # The states of a node. Each completes "n1 was".
 DOWN = "down"
 PAUSED = "paused"
-UNRESPONSIVE = "unresponsive"
+UNRESPONSIVE = "hung"
 UNWRITABLE = "unable to write to disk"
 RESTARTING = "restarting"
 CUT_OFF = "cut off"

@@ -5,8 +5,8 @@ from tenfold.chaos.selftest.checkers.node_health import STARVED
 from tenfold.chaos.selftest.checkers.timeline import timeline_start_ns
 from tenfold.chaos.selftest.history import History
 
-DISTORTING_SHARE = 0.05
-"""A host that is overloaded for less of a run leaves its median latencies as they are."""
+DISTORTING_SHARE = 0.1
+"""A host that is overloaded for less of a run hardly changes its median latencies."""
 
 
 def measure_overload(history: History) -> float:

@@ -26,7 +26,6 @@ from collections.abc import Hashable, Iterable, Iterator, Mapping
 from itertools import pairwise
 from typing import NamedTuple
 
-from tenfold.chaos.base.report.clock import shown_s
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.checkers.linearizability import STEPS_MAX, Interval, SearchResult, find_linearization
 from tenfold.chaos.selftest.history import Operation
@@ -336,15 +335,6 @@ def _index_writes(operations: list[Operation]) -> dict[str, Operation]:
             raise UncheckableHistory(operation.invoked, f"value {value!r} is written twice; values must be unique")
         writes[value] = operation
     return writes
-
-
-def timeline(finding: KeyFinding) -> list[str]:
-    """Return one line per operation of a finding, by invocation. Times are seconds since the start of the run."""
-    lines = []
-    for operation in sorted(finding.operations, key=lambda operation: operation.invoked):
-        end = "…" if operation.completed_ns is None else f"{shown_s(operation.completed_ns):.4f}"
-        lines.append(f"{shown_s(operation.invoked_ns):10.4f} – {end:<10} s  {describe(operation)}")
-    return lines
 
 
 # -- durability --------------------------------------------------------------------------------------------------------

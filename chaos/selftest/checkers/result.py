@@ -127,6 +127,7 @@ class EarlierTotals(msgspec.Struct, frozen=True):
     holder_faults: dict[str, int] = {}
     """Both count by noun."""
     outages: int = 0
+    """The shortest ones, which `CheckResult.outages` lacks."""
 
 
 @dataclass(frozen=True)
@@ -171,6 +172,8 @@ class CheckResult:
     faults: Sequence[FaultPeriod] = ()
     settings: str = ""
     """The cluster's settings in one line."""
+    is_of_program: bool = False
+    """Whether the clients ran a user's workload file."""
     overloaded_share: float = 0.0
     """The share of the run in which the host starved a node or the clients."""
     earlier: EarlierTotals = field(default_factory=EarlierTotals)

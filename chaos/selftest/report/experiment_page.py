@@ -75,7 +75,7 @@ def build_report(history: History, check: CheckResult, timeline: ClusterTimeline
     is_each_shaded = history.program or history.header.is_of_watcher
     shaded = [fault for fault in check.faults if is_each_shaded or fault.step.effects or fault.entry is not None]
     start_s = max(check.zero_s, check.earlier.since_ns / 1e9)
-    page = Page(history.end_ns / 1e9, fault_bands(shaded, check.zones), start_s=start_s)
+    page = Page(history.end_ns / 1e9, fault_bands(shaded, check.timeline), start_s=start_s)
     sections = [
         leading_sections(check),
         check.sections(page) if history.program else None,  # A workload file's story comes first.

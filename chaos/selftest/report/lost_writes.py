@@ -21,7 +21,6 @@ from tenfold.chaos.base.report.page import Lane, LaneChart, LegendEntry, Page, S
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
 from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.history import Operation
-from tenfold.chaos.selftest.report.node_faults import label_fault
 
 TITLE = "Lost writes"
 ROWS_MAX = 500
@@ -81,8 +80,6 @@ def _row(write: Operation, faults: Sequence[FaultPeriod]) -> list[Content]:
     next_fault = ""
     if fault is not None:
         lead_s = (fault.start_ns - write.done_ns) / 1e9
-        next_fault = (
-            f"{label_fault(fault)}, {format_duration(lead_s)} later" if lead_s > 0 else f"during {label_fault(fault)}"
-        )
+        next_fault = f"{fault.label}, {format_duration(lead_s)} later" if lead_s > 0 else f"during {fault.label}"
     key, value = (element("code", shorten(text, TEXT_CHARACTERS_MAX)) for text in (write.key, write.value or ""))
     return [format_time(write.done_ns / 1e9), key, value, next_fault]

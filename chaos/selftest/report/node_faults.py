@@ -18,13 +18,11 @@ from tenfold.chaos.base.report.markup import (
     section,
 )
 from tenfold.chaos.base.report.page import Lane, LaneChart, LegendEntry, Page, Span
-from tenfold.chaos.nemesis.catalog import CLOSED_PORT_NOTE
 from tenfold.chaos.nemesis.effects import Effect
-from tenfold.chaos.nemesis.faults.disk import WIPED_NOTE, Wipe
-from tenfold.chaos.nemesis.faults.membership import DESTROYED_NOTE
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
-from tenfold.chaos.selftest.checkers.zones import ZoneFigures
+from tenfold.chaos.selftest.checkers.timeline import TimedFault
 from tenfold.cluster.formats.counts import join_names
+from tenfold.cluster.ring.zones import ZONE_PREFIX
 
 LISTED_FAULTS_MAX = 12
 FAULTS_WITH_NOTES_MAX = 2
@@ -33,13 +31,8 @@ SLOW_RESTART_S = 0.5
 DRAWN_FAULTS_MAX = 1000
 BAR_SHARE_MIN = 0.006
 """The bar of an instant fault gets this share of the axis, so that it is visible."""
-HOLDER_SUFFIX = "-holder"
 NO_FAULTS: Mapping[str, int] = MappingProxyType({})
 CATCHING_UP = LegendEntry("catching up", "muted", dashed=True)
-NOUNS_BY_NOTE = MappingProxyType(
-    {WIPED_NOTE: Wipe.noun, DESTROYED_NOTE: "destroyed node", CLOSED_PORT_NOTE: "disconnection"}
-)
-"""A history records these as other faults with a note."""
 
 
 def of_nodes(faults: Iterable[FaultPeriod]) -> list[FaultPeriod]:
@@ -63,12 +56,12 @@ def merge_by_entry(faults: Iterable[FaultPeriod]) -> list[FaultPeriod]:
 
 
 def of_holders(faults: Iterable[FaultPeriod]) -> list[FaultPeriod]:
-    return [fault for fault in faults if fault.kind.endswith(HOLDER_SUFFIX)]
+    return [fault for fault in faults if fault.is_of_holder]
 
 
 def count_by_noun(faults: Sequence[FaultPeriod], earlier: Mapping[str, int] = NO_FAULTS) -> Counter[str]:
     """Count as `--json` and the guarantees do. `earlier` has the counts of faults that a history no longer has."""
-    return Counter(earlier) + Counter(filter(None, map(_counted_noun, merge_by_entry(faults))))
+    return Counter(earlier) + Counter(fault.counted_noun for fault in merge_by_entry(faults) if fault.counted_noun)
 
 
 def count_faults(faults: Sequence[FaultPeriod], earlier: Mapping[str, int] = NO_FAULTS) -> str:
@@ -78,40 +71,32 @@ def count_faults(faults: Sequence[FaultPeriod], earlier: Mapping[str, int] = NO_
 
 def count_all_faults(faults: Sequence[FaultPeriod]) -> int:
     """Return the sum of the numbers that `count_faults` gives for the faults of nodes."""
-    return count_by_noun([fault for fault in faults if not fault.kind.endswith(HOLDER_SUFFIX)]).total()
+    return count_by_noun([fault for fault in faults if not fault.is_of_holder]).total()
 
 
-def name_zones(faults: Iterable[FaultPeriod], zones: Mapping[str, ZoneFigures]) -> list[FaultPeriod]:
-    """Return one period, whose target is the zone, for the faults of one kind that hit all its nodes together."""
-    periods = merge_by_entry(faults)
-    for name, zone in zones.items():
-        for first in [period for period in periods if set(period.target.split(", ")) & set(zone.nodes[:1])]:
-            together = [
-                other
-                for other in periods
-                if other.kind == first.kind and other.start_ns <= first.end_ns and first.start_ns <= other.end_ns
-            ]
-            if {node for other in together for node in other.target.split(", ")} == set(zone.nodes):
-                whole = replace(first, target=f"zone {name}", end_ns=max(other.end_ns for other in together))
-                periods = [
-                    whole if other is first else other for other in periods if other is first or other not in together
-                ]
-    return periods
+def name_zones(faults: Iterable[FaultPeriod], timeline: Sequence[TimedFault]) -> list[FaultPeriod]:
+    """Return one period, whose target is the zone, for the faults that were aimed at a zone together."""
+    targets = {fault.entry: fault.target for fault in timeline}
+    named: list[FaultPeriod] = []
+    for fault in merge_by_entry(faults):
+        aim = fault.note if fault.entry is None else targets.get(fault.entry, "")
+        if aim.startswith(ZONE_PREFIX) and not fault.is_of_holder:
+            fault = replace(fault, target=aim.replace(ZONE_PREFIX, "zone "))
+        last = named[-1] if named else None
+        if last and last.label == fault.label and fault.target.startswith("zone ") and fault.start_ns < last.end_ns:
+            last.end_ns = max(last.end_ns, fault.end_ns)
+        else:
+            named.append(fault)
+    return named
 
 
-def fault_bands(faults: Iterable[FaultPeriod], zones: Mapping[str, ZoneFigures]) -> list[Span]:
-    return [Span(fault.start_ns / 1e9, fault.end_ns / 1e9, label_fault(fault)) for fault in name_zones(faults, zones)]
+def fault_bands(faults: Iterable[FaultPeriod], timeline: Sequence[TimedFault]) -> list[Span]:
+    return [Span(fault.start_ns / 1e9, fault.end_ns / 1e9, fault.label) for fault in name_zones(faults, timeline)]
 
 
-def _counted_noun(fault: FaultPeriod) -> str:
-    if fault.kind.endswith(HOLDER_SUFFIX):
-        return fault.kind.removesuffix(HOLDER_SUFFIX)
-    return NOUNS_BY_NOTE.get(fault.note) or fault.step.noun or fault.step.summary_noun
-
-
-def describe_faults(faults: Sequence[FaultPeriod], zones: Mapping[str, ZoneFigures] = MappingProxyType({})) -> str:
+def describe_faults(faults: Sequence[FaultPeriod], timeline: Sequence[TimedFault] = ()) -> str:
     """Return a text such as `kill of n1 and n2 at 2.0 s for 8.0 s`, or only the counts if there are many faults."""
-    counted = [fault for fault in name_zones(faults, zones) if _counted_noun(fault)]
+    counted = [fault for fault in name_zones(faults, timeline) if fault.counted_noun]
     if len(counted) > DESCRIBED_FAULTS_MAX:
         return count_faults(faults)
     return "; ".join(map(_describe_fault, counted))
@@ -119,7 +104,7 @@ def describe_faults(faults: Sequence[FaultPeriod], zones: Mapping[str, ZoneFigur
 
 def _describe_fault(fault: FaultPeriod) -> str:
     undoing_ns = fault.undoing_ns or fault.end_ns
-    text = f"{_counted_noun(fault)} of {join_names(fault.target.split(', '))} at {format_instant(fault.start_ns)}"
+    text = f"{fault.counted_noun} of {join_names(fault.target.split(', '))} at {format_instant(fault.start_ns)}"
     if fault.step.undo_step:
         text += f" for {format_duration((undoing_ns - fault.start_ns) / 1e9)}"
     if fault.step.effects & Effect.KILLS:
@@ -132,14 +117,9 @@ def describe_restart(restart_s: float) -> str:
     return f", plus {format_duration(restart_s)} to start again" if restart_s >= SLOW_RESTART_S else ""
 
 
-def label_fault(fault: FaultPeriod) -> str:
-    """Return a text such as `kill n2`, for charts and tables."""
-    return f"{noun_of(fault)} {fault.target}"
-
-
 def name_fault(fault: FaultPeriod) -> str:
     """Return a text such as `kill of n2`."""
-    return f"{noun_of(fault)} {'on' if fault.step.effects & Effect.LOSES_DATA else 'of'} {fault.target}"
+    return f"{fault.noun} {'on' if fault.step.effects & Effect.LOSES_DATA else 'of'} {fault.target}"
 
 
 def describe_moment(faults: Sequence[FaultPeriod], time_ns: int) -> str:
@@ -201,7 +181,7 @@ def faults_section(page: Page, nodes: Iterable[str], faults: Sequence[FaultPerio
     spans: dict[str, list[Span]] = {node: [] for node in nodes}
     legend: dict[str, LegendEntry] = {}
     for fault in faults[:DRAWN_FAULTS_MAX]:
-        noun = noun_of(fault)
+        noun = fault.noun
         tone = legend.setdefault(noun, LegendEntry(noun, len(legend))).tone
         start_s = fault.start_ns / 1e9
         end_s = max(fault.end_ns / 1e9, start_s + BAR_SHARE_MIN * page.duration_s)
@@ -215,11 +195,6 @@ def faults_section(page: Page, nodes: Iterable[str], faults: Sequence[FaultPerio
     omitted = f" The first {DRAWN_FAULTS_MAX:,} are shown." if len(faults) > DRAWN_FAULTS_MAX else ""
     introduction = f"Each bar lasts until its fault was undone.{omitted}"
     return page_only(section("Faults of the nodes", introduction, page.chart(chart)))
-
-
-def noun_of(fault: FaultPeriod) -> str:
-    """Return the one name that a report has for this fault."""
-    return _counted_noun(fault) or fault.label.removesuffix(f" {fault.target}")
 
 
 def faults_between(faults: Sequence[FaultPeriod], start_ns: int, end_ns: int) -> list[FaultPeriod]:

@@ -25,7 +25,6 @@ from tenfold.chaos.selftest.checkers.outages import (
 )
 from tenfold.chaos.selftest.checkers.result import counts_as_failed
 from tenfold.chaos.selftest.history import History
-from tenfold.chaos.selftest.report.node_faults import label_fault, noun_of
 from tenfold.chaos.selftest.report.operation_series import client_series, has_failed, provokes_errors
 from tenfold.cluster.grouping import group_by_key
 
@@ -80,7 +79,7 @@ def _fault_tables(outages: Sequence[FaultOutage]) -> list[Block | None]:
     """Return a table by kind of fault, and a collapsed table of the individual faults."""
     scale_s = max(1.0, *(outage.longest_s for outage in outages))  # the outage that fills a whole bar
     kind_rows: list[list[Content]] = []
-    for kind, group in group_by_key((noun_of(outage.fault), outage) for outage in outages).items():
+    for kind, group in group_by_key((outage.fault.noun, outage) for outage in outages).items():
         lengths_s = [outage.longest_s for outage in group]
         meter = element("span.meter", element("span", style=f"width: {max(lengths_s) / scale_s:.0%}"))
         median, longest = format_duration(percentile(lengths_s, 0.5)), format_duration(max(lengths_s))
@@ -105,7 +104,7 @@ def _fault_row(outage: FaultOutage) -> list[Content]:
     fault = outage.fault
     return [
         format_time(fault.start_ns / 1e9),
-        label_fault(fault),
+        fault.label,
         shorten(fault.note, NOTE_CHARACTERS_MAX),
         format_duration((fault.end_ns - fault.start_ns) / 1e9),
         format_duration(outage.longest_s),

@@ -50,10 +50,6 @@ def group_by_service(assessments: Iterable[Assessment]) -> dict[str, list[Assess
     return groups
 
 
-def is_of_workload_file(check: CheckResult) -> bool:
-    return WORKLOAD_FILE in group_by_service(check.guarantees)
-
-
 def service_rows(check: CheckResult) -> Iterator[ServiceRow]:
     blamed = {service: name for run in (check, *check.groups.values()) for service, name in run.blamed_services.items()}
     for service, rows in group_by_service(check.guarantees).items():

@@ -9,6 +9,7 @@ from operator import itemgetter
 from pathlib import Path
 from typing import Literal
 
+from tenfold.chaos.base.outage import OutageCause, headline_outages, merge_outages
 from tenfold.chaos.base.report.clock import counting_from
 from tenfold.chaos.base.report.document import Document
 from tenfold.chaos.base.report.markup import (
@@ -31,6 +32,7 @@ from tenfold.chaos.base.report.markup import (
 from tenfold.chaos.base.report.page import HTML_REPORT, Heading
 from tenfold.chaos.base.report.terminal import INDENT, LABEL_WIDTH
 from tenfold.chaos.base.verdicts import Verdict
+from tenfold.chaos.selftest.checkers.coverage import BUSY_HINT
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
 from tenfold.chaos.selftest.checkers.overload import DISTORTING_SHARE
 from tenfold.chaos.selftest.checkers.result import CheckResult, describe_writes
@@ -43,13 +45,12 @@ from tenfold.chaos.selftest.report.guarantee_table import (
 )
 from tenfold.chaos.selftest.report.lock_waits import lock_waits_section
 from tenfold.chaos.selftest.report.node_faults import count_by_noun, count_faults, describe_faults, of_holders
-from tenfold.chaos.selftest.report.outage_lines import outage_lines, outages_section
+from tenfold.chaos.selftest.report.outage_lines import describe_outage, outage_lines, outages_section
 from tenfold.chaos.selftest.report.services import (
     SERVICE_COLUMNS,
     WORKLOAD_FILE,
     describe_lock_expiry,
     describe_partial_scope,
-    is_of_workload_file,
     service_of,
     service_rows,
 )
@@ -67,12 +68,12 @@ FINDINGS_MAX = 100
 FINDING_CHARACTERS_MAX = 400
 SENTENCE_CHARACTERS_MAX = 220
 NOTES_MAX = 3
+OTHER_OUTAGES_MAX = 3
 STORIES_MAX = 50
 EXPLANATION_LINES_MIN = 12
 EXPLANATION_LINES_MAX = 34
 SCREEN_SERVICES_MAX = 8
 SCREEN_FAULTS_MAX = 4
-OVERLOAD = "overload"
 REPLAY = "replay"
 TONES: Mapping[str, Literal["good", "warning", "bad"]] = {"ok": "good", "violation": "bad", "unknown": "warning"}
 
@@ -96,9 +97,10 @@ def build_heading(check: CheckResult) -> Heading:
     notes = [
         *filter(None, [check.explanation]),
         *_first_findings("undecided: ", check.undecided, limit),
-        *undecided_lines(check.guarantees, check.undecided),
+        *_first_findings("", undecided_lines(check.guarantees, check.undecided), NOTES_MAX),
         *_first_findings(f"{check.low_confidence_label}: ", check.shown_low_confidence_reasons, limit),
     ]
+    overload = _describe_overload(check)
     with counting_from(check.zero_s):
         account = [(label, lines) for label, lines in _give_account(check) if any(lines)]
         sentence = "; ".join(filter(None, [_explain_verdict(check), describe_partial_scope(check.guarantees)]))
@@ -107,10 +109,10 @@ def build_heading(check: CheckResult) -> Heading:
         verdict=f"verdict: {check.result.verdict}",
         tone=TONES[check.result.verdict],
         sentence=sentence,
-        notes=notes,
-        figures=[] if is_of_workload_file(check) else _main_figures(check),
+        notes=[note.removesuffix(BUSY_HINT) if overload else note for note in notes],
+        figures=[] if check.is_of_program else _main_figures(check),
         account=account,
-        warning=_describe_overload(check),
+        warning=overload,
     )
 
 
@@ -126,22 +128,21 @@ def _explain_verdict(check: CheckResult) -> str:
 def _describe_overload(check: CheckResult) -> str:
     """This is the only place that names an overloaded host, so the account leaves out the outages that it caused."""
     share = max(run.overloaded_share for run in (check, *check.groups.values()))
-    outages_s = [outage.duration_s for outage in check.outages if outage.cause == OVERLOAD]
+    outages_s = [outage.duration_s for outage in merge_outages(check.outages) if outage.cause is OutageCause.OVERLOAD]
     if share < DISTORTING_SHARE and not outages_s:
         return ""
-    caused = (
-        f", and caused {format_count(len(outages_s), 'outage')} of up to {format_duration(max(outages_s))}"
-        if outages_s
-        else ""
-    )
-    return f"The host was overloaded for {max(share, 0.01):.0%} of the run. That distorts all latencies{caused}."
+    effects = ["distorts all latencies"] if share >= DISTORTING_SHARE else []
+    if outages_s:
+        effects.append(f"caused {format_count(len(outages_s), 'outage')} of up to {format_duration(max(outages_s))}")
+    length = f"for {share:.0%} of the run" if share >= DISTORTING_SHARE else "at times"
+    return f"The host was overloaded {length}, which {' and '.join(effects)}."
 
 
 def _give_account(check: CheckResult) -> Iterator[tuple[str, Sequence[str]]]:
-    outages = outage_lines([outage for outage in check.outages if outage.cause != OVERLOAD])
-    if is_of_workload_file(check):  # Its operations need not be writes, and its story has the faults.
+    outages = [outage for outage in merge_outages(check.outages) if outage.cause is not OutageCause.OVERLOAD]
+    if check.is_of_program:  # Its operations need not be writes, and its story has the faults.
         yield from ((label, [str(value)]) for label, value in check.figures if label != REPLAY)
-        yield "outages", outages
+        yield "outages", outage_lines(outages)
         return
     writes = describe_writes(check.result)
     if check.violations and not check.result.acknowledged_lost:
@@ -151,13 +152,18 @@ def _give_account(check: CheckResult) -> Iterator[tuple[str, Sequence[str]]]:
 
     def describe(faults: Sequence[FaultPeriod], earlier: Mapping[str, int]) -> str:
         """Each group has a clock of its own."""
-        return count_faults(faults, earlier) if earlier or check.groups else describe_faults(faults, check.zones)
+        return count_faults(faults, earlier) if earlier or check.groups else describe_faults(faults, check.timeline)
 
     yield "faults of nodes", [describe(_faults_of_nodes(check), check.earlier.node_faults) or "none"]
     yield "faults of lock holders", [describe(of_holders(_all_faults(check)), check.earlier.holder_faults)]
     yield "skipped", [str(value) for label, value in check.figures if label == "skipped"]
-    yield "longest outage", [_format_longest_outage(check)]
-    yield "outages", outages
+    longest_ms = check.result.max_unavailable_ms
+    headline = [one for one in headline_outages(outages) if round(1000 * one.duration_s, 1) == longest_ms][:1]
+    yield (
+        "longest outage",
+        [format_duration(longest_ms / 1000) if longest_ms else "none", *map(describe_outage, headline)],
+    )
+    yield "other outages", outage_lines([one for one in outages if one not in headline], OTHER_OUTAGES_MAX)
 
 
 def _all_faults(check: CheckResult) -> list[FaultPeriod]:
@@ -165,12 +171,7 @@ def _all_faults(check: CheckResult) -> list[FaultPeriod]:
 
 
 def _faults_of_nodes(check: CheckResult) -> list[FaultPeriod]:
-    return [fault for fault in _all_faults(check) if not of_holders([fault])]
-
-
-def _format_longest_outage(check: CheckResult) -> str:
-    longest_ms = check.result.max_unavailable_ms
-    return format_duration(longest_ms / 1000) if longest_ms else "none"
+    return [fault for fault in _all_faults(check) if not fault.is_of_holder]
 
 
 def _main_figures(check: CheckResult) -> list[tuple[str, str]]:
@@ -179,14 +180,14 @@ def _main_figures(check: CheckResult) -> list[tuple[str, str]]:
         "Operations": check.result.operations,
         "Unknown outcomes": check.result.unknown,
         "Faults of nodes": count_by_noun(_faults_of_nodes(check), check.earlier.node_faults).total(),
-        "Outages": len(check.outages) + check.earlier.outages,
+        "Outages": len(merge_outages(check.outages)) + check.earlier.outages,
     }
     return [(label, f"{count:,}") for label, count in counts.items()]
 
 
 def leading_sections(check: CheckResult) -> Content:
     """Return the sections that come before the charts."""
-    if is_of_workload_file(check):
+    if check.is_of_program:
         headline, *steps = story_lines(check) or [""]
         findings = bullets(_first_findings("", check.violations, NOTES_MAX))
         story = [element("p", headline), element("pre", "\n".join(step.removeprefix(INDENT) for step in steps))]
@@ -202,7 +203,7 @@ def further_sections(check: CheckResult) -> Content:
     return [
         lock_waits_section(check),
         timeline_section(check.timeline, SCREEN_FAULTS_MAX),
-        _own_guarantees(check) if is_of_workload_file(check) else _services_section(check),
+        _own_guarantees(check) if check.is_of_program else _services_section(check),
         off_screen(
             outages_section(check.outages),
             guarantees_section(check.guarantees),

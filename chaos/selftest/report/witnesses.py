@@ -21,7 +21,6 @@ from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
 from tenfold.chaos.selftest.checkers.result import Witness
 from tenfold.chaos.selftest.checkers.situations import occurred_ns
 from tenfold.chaos.selftest.history import FEED, Event, Operation
-from tenfold.chaos.selftest.report.node_faults import label_fault
 from tenfold.chaos.selftest.report.recoveries import events_table, recoveries_near
 
 OPERATIONS_MAX = 10
@@ -180,7 +179,7 @@ def _fault_band(fault: FaultPeriod, step_times_ns: Sequence[int]) -> Span:
     """Return the band of a fault. Each end is placed halfway between the steps before and after its time."""
     start = bisect_left(step_times_ns, fault.start_ns) - 0.5
     end = bisect_left(step_times_ns, fault.end_ns) - 0.5
-    return Span(start - BAND_MARGIN_STEPS, end + BAND_MARGIN_STEPS, label_fault(fault))
+    return Span(start - BAND_MARGIN_STEPS, end + BAND_MARGIN_STEPS, fault.label)
 
 
 def _span_label(number: int, operation: Operation) -> str:

@@ -6,8 +6,8 @@ import pytest
 
 from tenfold.chaos.selftest.history import LockFacts, read_history
 from tenfold.chaos.watch.journal import Journal, ObservedFault
-from tenfold.chaos.watch.lock_check import KILLED, POLL, POLLS_OF_DEAD_HOLDER_MAX
-from tenfold.chaos.watch.totals import HOLD
+from tenfold.chaos.watch.lock_check import POLL, POLLS_OF_DEAD_HOLDER_MAX
+from tenfold.chaos.watch.totals import HOLD, KILLED
 from tenfold.chaos.watch.verdict import check_watch
 
 SECOND_NS = 10**9

@@ -139,6 +139,7 @@ async def test_unreadable_writes_are_not_lost_and_the_verdict_is_unknown(tmp_pat
         assert world.loop.time() - stopped_at < 20
     assert (check.result.verdict, check.result.acknowledged_lost) == ("unknown", 0)
     assert check.result.acknowledged_unverified == total(running.look(), "unreadable") > 0
+    assert check.undecided[0].startswith(f"{check.result.acknowledged_unverified} writes could not be read back")
 
 
 async def test_a_killed_watchers_data_is_removed_and_a_live_ones_and_the_users_stay(tmp_path):

@@ -8,8 +8,9 @@ from types import SimpleNamespace
 
 from tenfold.chaos.selftest.history import read_history
 from tenfold.chaos.watch.ownership import ProcessId
+from tenfold.chaos.watch.stores import DEADLINE_S
 from tenfold.chaos.watch.verdict import check_watch
-from tenfold.chaos.watch.watcher import DEADLINE_S, Environment, Watcher
+from tenfold.chaos.watch.watcher import Environment, Watcher
 from tenfold.client.core.tasks import cancel_and_wait
 from tenfold.cluster.local.admin import AdminClient
 from tenfold.cluster.local.node_client import NodeClient

@@ -44,7 +44,7 @@ def entry_of(row, values, warning="", peer_cpu=()):
     ],
 )
 def test_a_speed_below_one_is_always_a_loss_and_only_agreeing_rounds_decide(row, values, cells):
-    (shown,) = services.tabulate_services([entry_of(row, values)]).rows
+    (shown,) = services.tabulate_services([entry_of(row, values)])
     assert shown[: RESULT + 1] == [row.service, row.peer, row.load, *cells]
 
 
@@ -59,19 +59,19 @@ def test_a_speed_below_one_is_always_a_loss_and_only_agreeing_rounds_decide(row,
     ],
 )
 def test_each_side_has_its_own_limit_with_the_cpu_use_that_shows_it(peer_cpu, limit):
-    (cells,) = services.tabulate_services([entry_of(RATE, [2000] * 3, peer_cpu=peer_cpu)]).rows
+    (cells,) = services.tabulate_services([entry_of(RATE, [2000] * 3, peer_cpu=peer_cpu)])
     assert cells[RESULT + 1 :] == ["servers (0.20 + 1.00, 60%)", limit]
 
 
 def test_rounds_that_overlap_show_no_difference_even_if_every_pair_agrees():
     rounds = [{"tenfold": 1.1 * rate, "peer": rate} | cpu_of("tenfold") | cpu_of("etcd") for rate in (100, 150, 200)]
     entries = Guard(higher_is_better(RATE.name, "tenfold", "peer", rounds, label="Row"), bound=1).to_documents()
-    (cells,) = services.tabulate_services(entries).rows
+    (cells,) = services.tabulate_services(entries)
     assert cells[RESULT - 1 : RESULT + 1] == ["1.10 (1.10 to 1.10)", "not clearly different"]
 
 
 def test_a_win_over_a_cold_peer_says_so():
-    (cells,) = services.tabulate_services([entry_of(RATE, [2000] * 3, "it was not warm")]).rows
+    (cells,) = services.tabulate_services([entry_of(RATE, [2000] * 3, "it was not warm")])
     assert cells[RESULT] == "faster (it was not warm)"
 
 

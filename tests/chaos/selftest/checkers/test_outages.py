@@ -56,7 +56,7 @@ def test_every_output_has_the_same_longest_outage(tmp_path):
     write_both(tmp_path, history, check)
     assert check.result.max_unavailable_ms == 790
     assert "longest outage          790 ms" in format_summary(check)
-    assert "| kill n1 | 790 ms | shard 1 |" in (tmp_path / "report.md").read_text()
+    assert "| 790 ms | shard 1 |" in (tmp_path / "report.md").read_text()
     assert "Longest outage</dt><dd>790 ms" in (tmp_path / "report.html").read_text()
 
 

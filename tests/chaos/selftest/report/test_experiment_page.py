@@ -111,10 +111,10 @@ def test_a_fault_lasts_until_it_is_undone():
     ]
     periods = find_fault_periods(History(make_header(1, {}, {}), [], events, 20 * SECOND))
     assert [(period.label, period.start_ns / SECOND, period.end_ns / SECOND) for period in periods] == [
-        ("partition-in n1", 1, 5),
-        ("jump n1", 2, 2),
+        ("partition n1", 1, 5),
+        ("clock jump n1", 2, 2),
         ("pause n2", 3, 20),
-        ("roll n3", 6, 8),
+        ("restart n3", 6, 8),
         ("pause holder-1", 8, 9),
     ]
     assert all(period.meaning for period in periods)

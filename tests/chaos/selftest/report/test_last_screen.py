@@ -7,7 +7,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from tenfold.chaos.base.outage import Outage, OutageCause
 from tenfold.chaos.nemesis.faults.disk import WIPED_NOTE
+from tenfold.chaos.nemesis.schedules.timeline import TIMELINE_START
 from tenfold.chaos.selftest.checkers.disturbances import Disturbances
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, GuaranteeResult
@@ -17,7 +19,7 @@ from tenfold.chaos.selftest.history import CLUSTER, INTERRUPTED, NEMESIS, Event
 from tenfold.chaos.selftest.overlaps import withdraw_overlapping
 from tenfold.chaos.selftest.report.cases import find_case
 from tenfold.chaos.selftest.report.guarantee_table import undecided_lines
-from tenfold.chaos.selftest.report.node_faults import count_faults, describe_preceding_faults
+from tenfold.chaos.selftest.report.node_faults import count_faults, describe_preceding_faults, fault_bands
 from tenfold.chaos.selftest.report.summary import format_summary
 from tenfold.chaos.selftest.report.violations import explain_violations
 from tenfold.chaos.selftest.verdict import check_history, claiming_only_exercised
@@ -253,7 +255,7 @@ def test_a_wiped_disk_of_an_interrupted_run_is_not_said_never_to_have_run():
     wipe = [msgspec.structs.replace(event, note=WIPED_NOTE) for event in step("kill", "n3", 8)]
     history.faults += [*wipe, Event(0, 13 * SECOND, NEMESIS, "fail", INTERRUPTED)]
     summary = format_summary(check_history(history, Path()))
-    assert "1 wiped disk" in summary and "never ran" not in summary
+    assert "wiped disk of n3" in summary and "never ran" not in summary
 
 
 @pytest.mark.parametrize(
@@ -290,3 +292,42 @@ def test_the_count_of_faults_names_lost_disks_and_changes_of_the_members():
     steps += [("remove", ""), ("drain", ""), ("remove", "")]
     counted = count_faults([FaultPeriod(kind, "n1", note, 0, SECOND) for kind, note in steps])
     assert counted == "1 kill, 1 wiped disk, 1 cluster expansion, 1 destroyed node, 2 node removals, 1 drain"
+
+
+def starved_check(seconds):
+    history = history_of(KEPT)
+    history.cluster_events = [Event(0, seconds * SECOND, CLUSTER, "info", "starved", occurred_ns=0)]
+    return check_history(history, Path())
+
+
+def test_an_overloaded_host_is_named_once_at_the_top():
+    lines = [line for line in enumerate(last_screen(starved_check(7)).splitlines()) if "overload" in line[1]]
+    assert [number for number, _ in lines] in ([1], [2]) and "for 50% of the run" in lines[0][1]
+    assert "overload" not in last_screen(starved_check(0))
+
+
+def test_no_time_is_negative_and_the_charts_begin_with_the_timeline(tmp_path):
+    history = history_of(LOST)
+    history.faults.insert(0, Event(0, 5 * SECOND, NEMESIS, "ok", TIMELINE_START))
+    check = check_history(history, Path())
+    page = write_both(tmp_path, history, check)
+    for text in (last_screen(check), (tmp_path / "report.md").read_text(), page.text):
+        assert "2.0 s before the timeline" in text and "kill of n1 at 0.5 s" in text
+        assert not re.search(r"-\d+\.\d+ s", text)
+    assert page.data["start"] + page.data["shift"] == 0
+
+
+def test_the_faults_of_a_zone_share_one_band_with_its_name():
+    kills = [FaultPeriod("kill", node, "zone:a", SECOND, 2 * SECOND) for node in ("n1", "n4")]
+    timed = [FaultPeriod("pause", node, "", 5 * SECOND, 6 * SECOND, entry=0) for node in ("n2", "n5")]
+    faults = [*kills, FaultPeriod("kill", "n1", "", 3 * SECOND, 4 * SECOND), *timed]
+    bands = fault_bands(faults, [TimedFault(0, "pause", "zone:b", ["n2", "n5"], 5, 6, 5)])
+    assert [band.label for band in bands] == ["kill zone a", "kill n1", "pause zone b"]
+
+
+def test_the_outage_of_the_clients_that_no_fault_hit_comes_first():
+    own = [Outage(at, 6, [1], [], OutageCause.CLIENTS_CUT_OFF, "cut off", zone="a") for at in (0, 10, 20, 30)]
+    check = check_of(KEPT)
+    result = msgspec.structs.replace(check.result, max_unavailable_ms=2400)
+    check = replace(check, result=result, outages=[*own, Outage(40, 2.4, [1], [], OutageCause.ELECTION, "everyone")])
+    assert re.search(r"longest outage +2\.4 s\n +at 40\.0 s, everyone\n  other outages ", last_screen(check))
