@@ -57,7 +57,7 @@ def test_every_output_has_the_same_longest_outage(tmp_path):
     assert check.result.max_unavailable_ms == 790
     assert "longest outage          790 ms" in format_summary(check)
     assert "| 790 ms | shard 1 |" in (tmp_path / "report.md").read_text()
-    assert "Longest outage</dt><dd>790 ms" in (tmp_path / "report.html").read_text()
+    assert "Longest outage</dt><dd><p>790 ms" in (tmp_path / "report.html").read_text()
 
 
 @pytest.mark.parametrize(
