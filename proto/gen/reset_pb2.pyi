@@ -431,8 +431,10 @@ class UpdateBarrierReply(_message.Message):
 
     SHARDS_FIELD_NUMBER: _builtins.int
     MISSING_SERVICE_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
     missing_service: _builtins.str
     """a service that has data on this node but is not installed, so no reset may begin"""
+    node: _builtins.str
     @_builtins.property
     def shards(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """those that have stored the barrier"""
@@ -442,10 +444,11 @@ class UpdateBarrierReply(_message.Message):
         *,
         shards: _abc.Iterable[_builtins.int] | None = ...,
         missing_service: _builtins.str = ...,
+        node: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["missing_service", b"missing_service", "shards", b"shards"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["missing_service", b"missing_service", "node", b"node", "shards", b"shards"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

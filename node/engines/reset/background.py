@@ -213,7 +213,7 @@ class ResetService:
         node = self._host.node
         if request.map.cluster_id != node.map.current.cluster_id:
             raise TenfoldError(Code.WRONG_CLUSTER)
-        reply = reset_pb2.UpdateBarrierReply()
+        reply = reset_pb2.UpdateBarrierReply(node=node.config.node)
         mark = reset_pb2.BarrierMark(cluster_id=request.map.cluster_id, number=request.map.barriers_raised)
 
         async def store_mark(replica: Replica) -> None:

@@ -99,8 +99,10 @@ class ResetDriver:
                 unavailable.append(str(shard.id))
         return f"these shards have no reachable majority: {', '.join(unavailable)}" if unavailable else ""
 
-    async def mark_shards(self, shard_map: ShardMap, timeout_s: float) -> str:
+    async def mark_shards(self, shard_map: ShardMap, timeout_s: float, missed: set[str]) -> str:
         """Raise the map's barrier on every responsive node, and store it in every shard. Return "" or the obstacle.
+
+        The nodes that confirm it are removed from `missed`.
 
         Raises ConditionFailed if a node has orphaned data (see orphans.py).
         """
@@ -114,6 +116,7 @@ class ResetDriver:
                             if reply.missing_service:
                                 raise missing_extension("the cluster", reply.missing_service)
                             remaining -= set(reply.shards)
+                            missed.discard(reply.node)
                     if not remaining:
                         break
                     await asyncio.sleep(RETRY_PAUSE_S)

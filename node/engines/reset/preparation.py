@@ -25,6 +25,9 @@ PREPARE_WAIT_S = 1.0
 MARK_TIMEOUT_S = 2.0
 MARK_TIMEOUT_S_MAX = 16.0
 """How long the shards may take to store a barrier before they are asked again. It doubles with each attempt."""
+LEASE_S = 3.0
+"""How long a node that misses a barrier may still pass requests on (see write_lease.py)."""
+CLOCK_RATE_MARGIN = 1.1
 UNFINISHED = "the shards are still preparing for the reset"
 
 log = structlog.get_logger("reset")
@@ -88,9 +91,13 @@ class Preparation:
             shard_map = meta.leader_map()
             is_pending = shard_map.resets_begun > shard_map.resets_finished  # Then the shards refuse writes already.
             timeout_s = MARK_TIMEOUT_S
-            while not is_pending and (obstacle := await self._driver.mark_shards(shard_map, timeout_s)):
+            missed = set() if is_pending else {member.node for member in shard_map.members}
+            while not is_pending and (obstacle := await self._driver.mark_shards(shard_map, timeout_s, missed)):
                 self._obstacle = obstacle
                 timeout_s = min(2 * timeout_s, MARK_TIMEOUT_S_MAX)
+            if missed:
+                self._obstacle = f"unreachable nodes may still accept writes: {', '.join(sorted(missed))}"
+                await asyncio.sleep(LEASE_S * CLOCK_RATE_MARGIN)
         except TenfoldError as error:
             return error
         self._marked = max(self._marked, shard_map.barriers_raised)

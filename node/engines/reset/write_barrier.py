@@ -7,7 +7,8 @@ of the cache wait. That includes what the node proposes itself, as it does for K
 marked as `needed_by_reset`.
 
 A node learns of a barrier from the shard map, and from the *mark* in the log of each shard. Its map may be outdated,
-but no replica is elected without the mark. Only a map ends a barrier.
+but no replica is elected without the mark. Only a map ends a barrier. Services without a log also need a lease
+(write_lease.py).
 
 A shard that has been emptied still waits for the end of the reset. A new driver repeats the steps, and would take that
 shard's new outbox entries for old ones. A restore would overwrite its new rows.

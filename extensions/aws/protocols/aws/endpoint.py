@@ -38,6 +38,7 @@ from tenfold.extensions.aws.protocols.aws_fallback.service import PROTOCOL as FA
 from tenfold.extensions.aws.protocols.aws_fallback.service import FallbackService
 from tenfold.extensions.aws.protocols.sts import service as sts
 from tenfold.node.engines.reset.background import ResetTasks
+from tenfold.node.engines.reset.write_lease import WriteLease
 from tenfold.node.late_imports import load_module
 from tenfold.node.protocols.endpoints.listeners import tls_of
 from tenfold.node.protocols.endpoints.registry import Endpoints
@@ -94,8 +95,8 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     url = endpoints.settings.aws_fallback
     fallback = None
     if url:
-        barrier = endpoints.parts[ResetTasks].barrier
-        fallback = FallbackService(parse_aws_fallback(url), endpoints.hook(FALLBACK_PROTOCOL), barrier)
+        lease = WriteLease(endpoints.node, endpoints.parts[ResetTasks].barrier, endpoints.client)
+        fallback = FallbackService(parse_aws_fallback(url), endpoints.hook(FALLBACK_PROTOCOL), lease)
     router = _Router(services, enabled, keys, endpoints.settings.deduplicates_retries, fallback)
 
     def open_http2(host_names: frozenset[str]) -> Http2Server:

@@ -1,6 +1,5 @@
 """Takes each request through the pipeline, and forwards it once. Its signature has been verified."""
 
-import asyncio
 import re
 from http import HTTPStatus
 
@@ -14,7 +13,7 @@ from tenfold.extensions.aws.protocols.aws.errors import AwsError
 from tenfold.extensions.aws.protocols.aws.operations import INVOCATION_HEADER
 from tenfold.extensions.aws.protocols.aws.regions import ACCOUNT
 from tenfold.extensions.aws.protocols.aws_fallback.calls import FallbackCall, error_code_of
-from tenfold.node.engines.reset.write_barrier import WriteBarrier
+from tenfold.node.engines.reset.write_lease import WriteLease
 from tenfold.node.faults import table
 from tenfold.node.faults.details import OK, Details, Outcome, render, render_fields
 from tenfold.node.faults.hook import INJECTED, RequestHook
@@ -36,9 +35,9 @@ SHOWN_PARAMETER = re.compile(r"(?:Name|Id|Arn)$")
 
 
 class FallbackService(Pipeline[FallbackCall, Response]):
-    def __init__(self, url: str, hook: RequestHook, barrier: WriteBarrier) -> None:
+    def __init__(self, url: str, hook: RequestHook, lease: WriteLease) -> None:
         self.hook = hook
-        self._barrier = barrier
+        self._lease = lease
         self._url = url
 
     async def handle(self, call: FallbackCall) -> Response:
@@ -64,8 +63,7 @@ class FallbackService(Pipeline[FallbackCall, Response]):
         return False  # The emulator does the work, and a read may be a long poll.
 
     async def run(self, call: FallbackCall) -> Response:
-        while (lifted := self._barrier.lifted) is not None:  # The reset would delete what the request writes.
-            await asyncio.shield(lifted)
+        await self._lease.wait()  # A reset would delete what the request writes.
         request = call.request
         headers = {name: value for name, value in request.headers.items() if _is_forwarded(name)}
         headers |= {FORWARDED_HEADER: "1", "x-moto-account-id": ACCOUNT}  # Its ARNs then have the cluster's account.

@@ -101,7 +101,7 @@ class ClientConnection(ForwardingConnection):
         if self._interceptor is not None:
             if self._held:
                 self._hold(data)
-            elif (reset := self._proxy.pending_reset()) is not None:
+            elif (reset := self._pending_reset()) is not None:
                 reset.add_done_callback(self._release)
                 self._hold(data)
             else:
@@ -113,6 +113,9 @@ class ClientConnection(ForwardingConnection):
         elif len(self._buffer) > STARTUP_BYTES_MAX:
             # Reading does not pause earlier, because a paused transport does not notice that the client disconnects.
             self.transport.pause_reading()
+
+    def _pending_reset(self) -> asyncio.Future[None] | None:
+        return self._proxy.pending_reset(self._server is None or not self._server.read_only)
 
     def _hold(self, data: bytes) -> None:
         self._held += data
@@ -264,8 +267,9 @@ class ClientConnection(ForwardingConnection):
             self._proxy.sessions.add(self)
         server.attach(self)
         self._interceptor = Interceptor(self._proxy.hook, self.transport, server)
-        self._interceptor.feed(self._buffer)
         self.transport.resume_reading()
+        if self._buffer:
+            self.data_received(self._buffer)
 
     @contextlib.asynccontextmanager
     async def _expire_if_isolated(self, deadline: asyncio.Timeout) -> AsyncIterator[None]:

@@ -33,6 +33,7 @@ from tenfold.extensions.postgres.protocols.postgres.proxy import POLL_S, Proxy
 from tenfold.extensions.postgres.protocols.postgres.reset import PostgresReset
 from tenfold.extensions.postgres.protocols.postgres.row_security import RowSecurityWatch
 from tenfold.node.engines.reset.background import ResetTasks
+from tenfold.node.engines.reset.write_lease import WriteLease
 from tenfold.node.faults.connections import with_network_faults
 from tenfold.node.protocols.endpoints.listeners import Listener, listen
 from tenfold.node.protocols.endpoints.registry import Endpoints
@@ -128,8 +129,7 @@ def _create_proxy(endpoints: Endpoints, server: Server) -> Proxy:
     proxy.confirms_commits = not server.is_disposable
     proxy.used_databases = server.used_databases
     proxy.is_isolated = lambda: not endpoints.node.serving.can_serve
-    barrier = endpoints.parts[ResetTasks].barrier
-    proxy.pending_reset = lambda: barrier.lifted
+    proxy.pending_reset = WriteLease(node, endpoints.parts[ResetTasks].barrier, endpoints.client).pending
     endpoints.release.handed_off = lambda: {session.client_fd for session in proxy.remote_sessions}
     proxy.hook = endpoints.hook("postgres")
     proxy.hook.tracer.count_lock_waits = proxy.count_lock_waits

@@ -140,8 +140,8 @@ class Proxy:
         """Returns the socket path that leads to a server through a third node, if the direct link is broken."""
         self.is_isolated: Callable[[], bool] = lambda: False
         """Returns whether this node has lost contact with a majority."""
-        self.pending_reset: Callable[[], asyncio.Future[None] | None] = lambda: None
-        """Returns the future for which clients must wait, because a reset would delete what they write, or None."""
+        self.pending_reset: Callable[[bool], asyncio.Future[None] | None] = lambda may_write: None
+        """Returns the future for which clients must wait, because a reset may delete what they write, or None."""
         self.sessions: set[Session] = set()
         """The clients that this node itself forwards to the primary. Sessions on standbys are not included."""
         self.remote_sessions: set[RemoteSession] = set()
@@ -220,6 +220,8 @@ class Proxy:
             await wait_until_due(ISOLATION_CHECK_S)
             if self.primary is not None:
                 self.path_to(self.primary)
+            if self.sessions:
+                self.pending_reset(True)  # This renews the node's write lease, so that no request has to wait for that.
             if self.has_valid_lease or not self.is_isolated():
                 last_healthy_at = self.now()
             elif self.now() - last_healthy_at >= ISOLATED_SESSION_S:

@@ -111,7 +111,7 @@ async def start_fake_server(greeting, path, stack):
 @pytest.mark.parametrize("size", [10, 100_000])
 async def test_what_a_client_sends_during_a_reset_is_forwarded_afterwards(size):
     proxy, reset = Proxy(), asyncio.get_running_loop().create_future()
-    proxy.pending_reset = lambda: None if reset.done() else reset
+    proxy.pending_reset = lambda may_write: None if reset.done() else reset
     connection = ClientConnection(proxy)
     connection.transport = transport = Mock(is_closing=lambda: False)
     connection._interceptor = interceptor = Mock()
