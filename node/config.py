@@ -52,6 +52,13 @@ class MemberConfig(msgspec.Struct, forbid_unknown_fields=True):
     zone: str = ""
 
 
+class Sharding(msgspec.Struct, forbid_unknown_fields=True):
+    """The values of --shards and --replicas with which a cluster was created."""
+
+    shards: int
+    replicas: int
+
+
 class NodeConfig(msgspec.Struct, forbid_unknown_fields=True):
     """The contents of `node.json`.
 
@@ -99,6 +106,13 @@ class NodeConfig(msgspec.Struct, forbid_unknown_fields=True):
     """The addresses of `--join` at this start, through which members that have moved are found."""
     placement: int | msgspec.UnsetType = msgspec.UNSET
     """The version of the first shard map's rules. Unset for 0."""
+    created_with: Sharding | msgspec.UnsetType = msgspec.UNSET
+    """What a host of `tenfold serve` has learned when it joined. Unset on a founding node."""
+
+    @property
+    def sharding(self) -> Sharding | None:
+        """What the cluster was created with, or None if this node has joined without learning it."""
+        return (self.created_with or None) if self.join else Sharding(self.shards, self.replication_factor)
 
     @property
     def node_address(self) -> NodeAddress:

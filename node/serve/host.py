@@ -30,7 +30,7 @@ from tenfold.node.serve.duplicates import check_not_running_elsewhere
 from tenfold.node.serve.first_host import create_cluster, gather_founders
 from tenfold.node.serve.founding import read_founding
 from tenfold.node.serve.joining import Enrollment, may_join, missing_token
-from tenfold.node.serve.options import METRICS, NewCluster, ServeOptions, check_fixed_setting
+from tenfold.node.serve.options import METRICS, NewCluster, ServeOptions, check_fixed_setting, check_sharding
 from tenfold.node.serve.progress import report
 from tenfold.node.serve.removal import find_successor
 
@@ -171,13 +171,10 @@ def _check_still_reachable(advertised_before: str, options: ServeOptions) -> Non
 def _check_settings_unchanged(config: NodeConfig, requested: NewCluster) -> None:
     """Raise InvalidArgument if --shards, --replicas, --protocols or --repair-after differs from the stored setting.
 
-    --expect is not compared. A host that joined later stores neither the shards, which the cluster has compared when it
-    enrolled, nor the replicas, which may have changed before then.
+    --expect is not compared.
     """
-    if not config.join:
-        check_fixed_setting("shards", requested.shards, config.shards)
-        advice = "; omit it, and run `tenfold replicas`"
-        check_fixed_setting("replicas", requested.replicas, config.replication_factor, advice)
+    if config.sharding is not None:
+        check_sharding(requested.shards, requested.replicas, config.sharding)
     # `doors` is the key of the protocol settings in node.json, and `only` lists the enabled protocols.
     check_fixed_setting("protocols", requested.services, config.doors.only if config.doors is not None else None)
     check_fixed_setting("repair_after", requested.repair_after_s, config.repair_after_s)

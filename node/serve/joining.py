@@ -115,6 +115,7 @@ class Enrollment:
             placement=PLACEMENT_NEWEST,
             rename_if_removed=options.rename_if_removed,
             shards=options.new_cluster.shards or 0,
+            replicas=options.new_cluster.replicas or 0,
         )
         loop = asyncio.get_running_loop()
         search_until = loop.time() + SEARCH_S

@@ -21,7 +21,7 @@ from tenfold.cluster.security.addresses import PORT_MAX, check_host, is_loopback
 from tenfold.cluster.security.token import TOKEN_VARIABLE, Token
 from tenfold.cluster.topology import ELECTION_TIMEOUT_MS, Topology
 from tenfold.cluster.types import NODE_PATTERN
-from tenfold.node.config import CERTIFICATE_LIFETIME_S_MAX, CERTIFICATE_LIFETIME_S_MIN, NodeConfig, TlsConfig
+from tenfold.node.config import CERTIFICATE_LIFETIME_S_MAX, CERTIFICATE_LIFETIME_S_MIN, NodeConfig, Sharding, TlsConfig
 from tenfold.node.transport.peer_streams import PEER_PORT
 
 METRICS = "metrics"
@@ -241,3 +241,12 @@ def check_fixed_setting(option: str, requested: object, stored: object, advice: 
     """Raise InvalidArgument if an option of `NewCluster` was passed, and differs from the cluster's setting."""
     if requested is not None and requested != stored:
         raise invalid(option, f"was fixed when the cluster was created, as {stored or 'the default'}{advice}")
+
+
+def check_sharding(shards: int | None, replicas: int | None, created_with: Sharding) -> None:
+    """Raise InvalidArgument if --shards or --replicas was passed, and the cluster was created with another value.
+
+    `tenfold replicas` does not change what is accepted, so that all hosts can keep their command line.
+    """
+    check_fixed_setting("shards", shards, created_with.shards)
+    check_fixed_setting("replicas", replicas, created_with.replicas, "; omit it, and run `tenfold replicas`")

@@ -25,12 +25,12 @@ from tenfold.cluster.security.identity import Kind
 from tenfold.cluster.security.token import Token, hash_certificate
 from tenfold.node.app import Node
 from tenfold.node.config import FORMAT as NODE_FORMAT
-from tenfold.node.config import NodeConfig, read_config
+from tenfold.node.config import NodeConfig, Sharding, read_config
 from tenfold.node.directories import cluster_directory
 from tenfold.node.security.node_security import HostSecurity, NodeSecurity
 from tenfold.node.security.rotated_secrets import new_rotated_secret
 from tenfold.node.serve.founding import check_request, enrollment_reply, name_joining_host, read_founding
-from tenfold.node.serve.options import check_fixed_setting
+from tenfold.node.serve.options import check_sharding
 from tenfold.node.serve.removal import find_removal, find_successor
 from tenfold.node.transport.context import Context
 from tenfold.proto.gen import meta_pb2
@@ -99,7 +99,8 @@ class TrustService:
             return enrollment_reply(founding.config_of(founder), security, cluster_directory())
         async with self._enrolling:
             shard_map = node.meta.leader_map()
-            check_fixed_setting("shards", request.shards or None, len(shard_map.shards) - 1)
+            sharding = node.config.sharding or Sharding(len(shard_map.shards) - 1, shard_map.replication_factor)
+            check_sharding(request.shards or None, request.replicas or None, sharding)
             name = _name_for(request, node, shard_map)
             if all(member.node != name for member in shard_map.members):
                 member = meta_pb2.Member(node=name, address=request.address, zone=request.zone)
@@ -114,6 +115,7 @@ class TrustService:
             doors=ProtocolSettings(only=security.settings.only),  # `doors` holds the protocol settings.
             repair_after_s=node.config.repair_after_s,
             stored_topology=node.config.stored_topology,
+            created_with=sharding,
         )
         return enrollment_reply(config, security, cluster_directory())
 

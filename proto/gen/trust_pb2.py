@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dtenfold/proto/gen/trust.proto\x12\ntenfold.v1\"\x8e\x01\n\rEnrollRequest\x12\x12\n\nenrollment\x18\x01 \x01(\t\x12\x0c\n\x04node\x18\x02 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x03 \x01(\t\x12\x0c\n\x04zone\x18\x04 \x01(\t\x12\x11\n\tplacement\x18\x05 \x01(\r\x12\x19\n\x11rename_if_removed\x18\x06 \x01(\x08\x12\x0e\n\x06shards\x18\x07 \x01(\r\"k\n\x0b\x45nrollReply\x12\x0e\n\x06\x63onfig\x18\x01 \x01(\x0c\x12\x16\n\x0e\x63\x61_certificate\x18\x02 \x01(\x0c\x12\x0e\n\x06\x63\x61_key\x18\x03 \x01(\x0c\x12\x0f\n\x07secrets\x18\x04 \x01(\x0c\x12\x13\n\x0bmaster_keys\x18\x05 \x01(\x0c\"\x14\n\x12ReadSecretsRequest\"?\n\rRotateRequest\x12\r\n\x05token\x18\x01 \x01(\x08\x12\x0e\n\x06secret\x18\x02 \x01(\x08\x12\x0f\n\x07version\x18\x03 \x01(\x04\">\n\x0cSecretsReply\x12\x0f\n\x07version\x18\x01 \x01(\x04\x12\x0e\n\x06secret\x18\x02 \x01(\t\x12\r\n\x05token\x18\x03 \x01(\t2\xcd\x01\n\x05Trust\x12<\n\x06\x45nroll\x12\x19.tenfold.v1.EnrollRequest\x1a\x17.tenfold.v1.EnrollReply\x12G\n\x0bReadSecrets\x12\x1e.tenfold.v1.ReadSecretsRequest\x1a\x18.tenfold.v1.SecretsReply\x12=\n\x06Rotate\x12\x19.tenfold.v1.RotateRequest\x1a\x18.tenfold.v1.SecretsReplyb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dtenfold/proto/gen/trust.proto\x12\ntenfold.v1\"\xa0\x01\n\rEnrollRequest\x12\x12\n\nenrollment\x18\x01 \x01(\t\x12\x0c\n\x04node\x18\x02 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x03 \x01(\t\x12\x0c\n\x04zone\x18\x04 \x01(\t\x12\x11\n\tplacement\x18\x05 \x01(\r\x12\x19\n\x11rename_if_removed\x18\x06 \x01(\x08\x12\x0e\n\x06shards\x18\x07 \x01(\r\x12\x10\n\x08replicas\x18\x08 \x01(\r\"k\n\x0b\x45nrollReply\x12\x0e\n\x06\x63onfig\x18\x01 \x01(\x0c\x12\x16\n\x0e\x63\x61_certificate\x18\x02 \x01(\x0c\x12\x0e\n\x06\x63\x61_key\x18\x03 \x01(\x0c\x12\x0f\n\x07secrets\x18\x04 \x01(\x0c\x12\x13\n\x0bmaster_keys\x18\x05 \x01(\x0c\"\x14\n\x12ReadSecretsRequest\"?\n\rRotateRequest\x12\r\n\x05token\x18\x01 \x01(\x08\x12\x0e\n\x06secret\x18\x02 \x01(\x08\x12\x0f\n\x07version\x18\x03 \x01(\x04\">\n\x0cSecretsReply\x12\x0f\n\x07version\x18\x01 \x01(\x04\x12\x0e\n\x06secret\x18\x02 \x01(\t\x12\r\n\x05token\x18\x03 \x01(\t2\xcd\x01\n\x05Trust\x12<\n\x06\x45nroll\x12\x19.tenfold.v1.EnrollRequest\x1a\x17.tenfold.v1.EnrollReply\x12G\n\x0bReadSecrets\x12\x1e.tenfold.v1.ReadSecretsRequest\x1a\x18.tenfold.v1.SecretsReply\x12=\n\x06Rotate\x12\x19.tenfold.v1.RotateRequest\x1a\x18.tenfold.v1.SecretsReplyb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -32,15 +32,15 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'tenfold.proto.gen.trust_pb2
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_ENROLLREQUEST']._serialized_start=46
-  _globals['_ENROLLREQUEST']._serialized_end=188
-  _globals['_ENROLLREPLY']._serialized_start=190
-  _globals['_ENROLLREPLY']._serialized_end=297
-  _globals['_READSECRETSREQUEST']._serialized_start=299
-  _globals['_READSECRETSREQUEST']._serialized_end=319
-  _globals['_ROTATEREQUEST']._serialized_start=321
-  _globals['_ROTATEREQUEST']._serialized_end=384
-  _globals['_SECRETSREPLY']._serialized_start=386
-  _globals['_SECRETSREPLY']._serialized_end=448
-  _globals['_TRUST']._serialized_start=451
-  _globals['_TRUST']._serialized_end=656
+  _globals['_ENROLLREQUEST']._serialized_end=206
+  _globals['_ENROLLREPLY']._serialized_start=208
+  _globals['_ENROLLREPLY']._serialized_end=315
+  _globals['_READSECRETSREQUEST']._serialized_start=317
+  _globals['_READSECRETSREQUEST']._serialized_end=337
+  _globals['_ROTATEREQUEST']._serialized_start=339
+  _globals['_ROTATEREQUEST']._serialized_end=402
+  _globals['_SECRETSREPLY']._serialized_start=404
+  _globals['_SECRETSREPLY']._serialized_end=466
+  _globals['_TRUST']._serialized_start=469
+  _globals['_TRUST']._serialized_end=674
 # @@protoc_insertion_point(module_scope)

@@ -27,6 +27,7 @@ class EnrollRequest(_message.Message):
     PLACEMENT_FIELD_NUMBER: _builtins.int
     RENAME_IF_REMOVED_FIELD_NUMBER: _builtins.int
     SHARDS_FIELD_NUMBER: _builtins.int
+    REPLICAS_FIELD_NUMBER: _builtins.int
     enrollment: _builtins.str
     """random; the same in every attempt from one directory"""
     node: _builtins.str
@@ -39,6 +40,8 @@ class EnrollRequest(_message.Message):
     """accept a later generation of `node`"""
     shards: _builtins.int
     """the host's --shards, or 0; a cluster with another number refuses the host"""
+    replicas: _builtins.int
+    """likewise its --replicas"""
     def __init__(
         self,
         *,
@@ -49,10 +52,11 @@ class EnrollRequest(_message.Message):
         placement: _builtins.int = ...,
         rename_if_removed: _builtins.bool = ...,
         shards: _builtins.int = ...,
+        replicas: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "enrollment", b"enrollment", "node", b"node", "placement", b"placement", "rename_if_removed", b"rename_if_removed", "shards", b"shards", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "enrollment", b"enrollment", "node", b"node", "placement", b"placement", "rename_if_removed", b"rename_if_removed", "replicas", b"replicas", "shards", b"shards", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
