@@ -2,8 +2,7 @@
 
 The core reads them from the environment when `grpc` is first imported. Values that are already set take precedence.
 
-Host names are resolved with getaddrinfo, as everywhere else in Tenfold. gRPC's default, c-ares, knows only DNS and
-/etc/hosts, and not the other sources in nsswitch.conf, such as mDNS.
+The name on which a server listens is resolved with getaddrinfo, like those that channels connect to (resolver.py).
 
 Logging is turned off. The core otherwise writes a line to stderr for every fork (gRPC is never used after one), every
 GOAWAY and every port in use. All of these also reach Python as exceptions.

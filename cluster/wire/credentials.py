@@ -24,14 +24,14 @@ class Credentials(NamedTuple):
     """The settings of a channel. The default is plaintext without a token, which suits the owner of a local cluster.
 
     `unix_socket` lets streams use the Unix socket of a node on this host. That logs in as the operating-system user, so
-    it is ignored if there is a token. `proxy` is the gRPC target through which a TLS channel opens a tunnel to its
-    address (see tunnel.py), or "" for a direct connection.
+    it is ignored if there is a token. `proxy` has the addresses through which a TLS channel opens a tunnel to its
+    address (see tunnel.py), and is empty for a direct connection.
     """
 
     tls: Tls | None = None
     token: Token | None = None
     unix_socket: bool = True
-    proxy: str = ""
+    proxy: tuple[str, ...] = ()
 
     def may_use_unix_socket(self, address: str) -> bool:
         """Return whether to try the Unix socket of the node at `address`.

@@ -36,12 +36,6 @@ class ForwardedPorts:
         return ", ".join(self.addresses)
 
     @property
-    def grpc_target(self) -> str:
-        """The addresses in gRPC's syntax. For each connection, it takes the first one that works."""
-        first, *others = self.addresses
-        return f"ipv4:{','.join(self.addresses)}" if others else f"dns:///{first}"
-
-    @property
     def limitation(self) -> str:
         """Why the endpoints of other protocols cannot be used, and what to do instead."""
         return (
@@ -59,7 +53,7 @@ class TunnelChannel:
     """A `ports.Channel` to the member at `address`, whose errors tell a dead node from a closed forwarded port."""
 
     def __init__(self, address: str, limits: Limits, credentials: Credentials, ports: ForwardedPorts) -> None:
-        self._channel = GrpcChannel(address, limits, credentials._replace(proxy=ports.grpc_target))
+        self._channel = GrpcChannel(address, limits, credentials._replace(proxy=ports.addresses))
         self._ports = ports
 
     async def call(self, service: str, method: str, request: Any, *, timeout_s: float) -> Any:
