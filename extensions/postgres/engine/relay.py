@@ -170,9 +170,10 @@ class StandbyConnection(ForwardingConnection):
     def data_received(self, data: bytes) -> None:
         if self.peer is None:
             self._early_data += data
-        else:
-            self._recorder.feed(data)
+        elif self._recorder.feed(data):
             self.peer.transport.write(data)
+        else:
+            self.transport.abort()
 
     def connection_lost(self, error: Exception | None) -> None:
         self._connect_task.cancel()

@@ -26,6 +26,8 @@ from collections.abc import Iterable
 from pathlib import Path
 from zlib import crc32
 
+import structlog
+
 from tenfold.cluster.shortages import ignoring_unreadable_files, list_files
 from tenfold.extensions.postgres.engine import wire_messages as messages
 from tenfold.extensions.postgres.engine.programs import DATA, FOLDER
@@ -49,6 +51,8 @@ REMAINING_LENGTH_OFFSET = 16
 COPY_DATA = b"d"
 STATUS_UPDATE = struct.Struct(">cQQ")
 """The start of a status update: the letter `r`, the written position and the flushed one."""
+
+log = structlog.get_logger("postgres")
 
 
 class SyncMark:
@@ -98,6 +102,7 @@ class AcknowledgementRecorder:
     """Reads what one connection sends to a server. If it is a standby's, this keeps a mark in each of `folders`.
 
     A folder that does not exist is skipped. A mark that cannot be written, as on a full disk, remains a lower bound.
+    After a shortage, the connection must end instead, or the mark would stay behind for as long as it lasts.
     """
 
     def __init__(self, folders: Iterable[Path]) -> None:
@@ -107,8 +112,16 @@ class AcknowledgementRecorder:
         self._marks: list[SyncMark] = []
         self._flushed_lsn = 0
 
-    def feed(self, data: bytes) -> None:
-        """Take the connection's next bytes. Call this before forwarding them."""
+    def feed(self, data: bytes) -> bool:
+        """Take the connection's next bytes, and return whether they may be forwarded. If not, abort the connection."""
+        try:
+            self._parse(data)
+        except OSError as shortage:
+            log.warning("cannot record a standby's acknowledgements, so it must connect again", error=str(shortage))
+            return False
+        return True
+
+    def _parse(self, data: bytes) -> None:
         if self._startup is not None:
             data = self._take_startup_message(self._startup + data)
         if not self._marks:
@@ -127,7 +140,7 @@ class AcknowledgementRecorder:
             return
         self._flushed_lsn = flushed_lsn
         for mark in self._marks:
-            with contextlib.suppress(OSError):
+            with ignoring_unreadable_files():
                 mark.record(flushed_lsn)
 
     def _take_startup_message(self, data: bytes) -> bytes:
@@ -139,7 +152,7 @@ class AcknowledgementRecorder:
         self._startup = None
         if standby := _parse_standby_name(data[:length]):
             for folder in self._folders:
-                with contextlib.suppress(OSError):
+                with ignoring_unreadable_files():
                     self._marks.append(SyncMark(folder / standby))
         return data[length:]
 

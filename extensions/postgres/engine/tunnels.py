@@ -82,8 +82,10 @@ class ServerEnd(TunnelEnd):
         self._recorder = AcknowledgementRecorder([MARKS])
 
     def data_received(self, data: bytes) -> None:
-        self._recorder.feed(data)
-        super().data_received(data)
+        if self._recorder.feed(data):
+            super().data_received(data)
+        else:
+            self.transport.abort()
 
     def connection_lost(self, error: Exception | None) -> None:
         self._recorder.close()

@@ -10,7 +10,10 @@ import pytest
 
 from tenfold.extensions.postgres.engine import commit_marks, confirmation, sync_marks
 from tenfold.extensions.postgres.engine.programs import DATA
+from tenfold.extensions.postgres.engine.relay import StandbyConnection
+from tenfold.extensions.postgres.engine.superuser import encode_startup_message
 from tenfold.extensions.postgres.engine.sync_marks import MARKS, PAGE_BYTES, SyncMark
+from tenfold.extensions.postgres.engine.tunnels import ServerEnd
 from tests.extensions.postgres.process.damage.postgres_servers import enter_node
 
 
@@ -77,3 +80,19 @@ async def test_an_intact_relation_is_not_confirmed_as_unreadable(monkeypatch):
     assert not await suspicion.confirm()
     with descriptors_left(0):
         assert not await suspicion.confirm()
+
+
+@pytest.mark.parametrize("is_relay", [False, True])
+def test_an_acknowledgement_that_cannot_be_recorded_ends_the_connection(is_relay):
+    peer = Mock(transport=Mock(is_closing=lambda: False))
+    if is_relay:
+        connection = StandbyConnection(Mock())
+        connection.pair(peer, sync_marks.AcknowledgementRecorder([MARKS]))
+    else:
+        connection = ServerEnd(Mock())
+        connection.peer = peer
+    connection.transport = Mock()
+    peer.reset_mock()
+    with descriptors_left(0):
+        connection.data_received(encode_startup_message(replication="true", application_name="n2"))
+    assert connection.transport.abort.called and not peer.transport.write.called
