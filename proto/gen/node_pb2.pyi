@@ -665,6 +665,7 @@ class StatusReply(_message.Message):
     LOST_PEERS_FIELD_NUMBER: _builtins.int
     LAST_STALL_FIELD_NUMBER: _builtins.int
     DEGRADED_OBJECTS_FIELD_NUMBER: _builtins.int
+    BLOB_AUDIT_FIELD_NUMBER: _builtins.int
     RESET_OBSTACLE_FIELD_NUMBER: _builtins.int
     BACKLOGS_FIELD_NUMBER: _builtins.int
     DISCARDED_FIELD_NUMBER: _builtins.int
@@ -718,6 +719,10 @@ class StatusReply(_message.Message):
         """blobs with too little redundancy in the shards that it leads, by reason"""
 
     @_builtins.property
+    def blob_audit(self) -> Global___BlobAudit:
+        """what those counts rest on; set once the node knows that the cluster has chunk files"""
+
+    @_builtins.property
     def backlogs(self) -> _containers.RepeatedCompositeFieldContainer[Global___Backlog]:
         """in the shards that it leads"""
 
@@ -763,6 +768,7 @@ class StatusReply(_message.Message):
         lost_peers: _abc.Iterable[_builtins.str] | None = ...,
         last_stall: Global___LoopStall | None = ...,
         degraded_objects: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        blob_audit: Global___BlobAudit | None = ...,
         reset_obstacle: _builtins.str = ...,
         backlogs: _abc.Iterable[Global___Backlog] | None = ...,
         discarded: _abc.Iterable[Global___DiscardedMessages] | None = ...,
@@ -772,13 +778,67 @@ class StatusReply(_message.Message):
         awaited_protocols: _abc.Iterable[_builtins.str] | None = ...,
         release: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["last_stall", b"last_stall"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["blob_audit", b"blob_audit", "last_stall", b"last_stall"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "awaited_protocols", b"awaited_protocols", "backlogs", b"backlogs", "behind", b"behind", "clock_trouble", b"clock_trouble", "counters", b"counters", "cpu_seconds", b"cpu_seconds", "degraded_objects", b"degraded_objects", "discarded", b"discarded", "epoch", b"epoch", "files", b"files", "incarnation", b"incarnation", "last_stall", b"last_stall", "limits", b"limits", "log_bytes", b"log_bytes", "lost", b"lost", "lost_peers", b"lost_peers", "missing_files", b"missing_files", "node", b"node", "peers_up", b"peers_up", "pid", b"pid", "postgres_trouble", b"postgres_trouble", "protocol_failures", b"protocol_failures", "release", b"release", "replicas", b"replicas", "reset_obstacle", b"reset_obstacle", "resident_bytes", b"resident_bytes", "starting", b"starting", "trouble", b"trouble"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "awaited_protocols", b"awaited_protocols", "backlogs", b"backlogs", "behind", b"behind", "blob_audit", b"blob_audit", "clock_trouble", b"clock_trouble", "counters", b"counters", "cpu_seconds", b"cpu_seconds", "degraded_objects", b"degraded_objects", "discarded", b"discarded", "epoch", b"epoch", "files", b"files", "incarnation", b"incarnation", "last_stall", b"last_stall", "limits", b"limits", "log_bytes", b"log_bytes", "lost", b"lost", "lost_peers", b"lost_peers", "missing_files", b"missing_files", "node", b"node", "peers_up", b"peers_up", "pid", b"pid", "postgres_trouble", b"postgres_trouble", "protocol_failures", b"protocol_failures", "release", b"release", "replicas", b"replicas", "reset_obstacle", b"reset_obstacle", "resident_bytes", b"resident_bytes", "starting", b"starting", "trouble", b"trouble"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___StatusReply: _TypeAlias = StatusReply  # noqa: Y015
+
+@_typing.final
+class BlobAudit(_message.Message):
+    """The evidence of a node's last audit of blobs (cluster/blobs/audits.py)."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class WitnessesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    SHARDS_FIELD_NUMBER: _builtins.int
+    WITNESSES_FIELD_NUMBER: _builtins.int
+    CONDITION_FIELD_NUMBER: _builtins.int
+    condition: _builtins.str
+    """this node's own; it changes whenever the node may have lost a file"""
+    @_builtins.property
+    def shards(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """those that it has audited completely, under the current placement"""
+
+    @_builtins.property
+    def witnesses(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """the nodes that have answered, each with its `condition` at that time"""
+
+    def __init__(
+        self,
+        *,
+        shards: _abc.Iterable[_builtins.int] | None = ...,
+        witnesses: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        condition: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["condition", b"condition", "shards", b"shards", "witnesses", b"witnesses"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BlobAudit: _TypeAlias = BlobAudit  # noqa: Y015
 
 @_typing.final
 class Backlog(_message.Message):

@@ -21,6 +21,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from google.protobuf.message import Message
 
 from tenfold.client.cli.values import JsonObject
+from tenfold.cluster.blobs.audits import unaudited_shards
 from tenfold.cluster.blobs.redundancy import UNREADABLE_WITHOUT, UNRESTORABLE
 from tenfold.cluster.faults.handles import ActiveFault
 from tenfold.cluster.formats.counts import format_count
@@ -303,21 +304,34 @@ def moves_text(driver: node_pb2.DriverStatusReply | None) -> list[str]:
 
 
 def degraded_objects_document(statuses: Sequence[NodeStatus]) -> JsonObject:
-    """Return how many blobs have less redundancy than they should: in all, by reason, and how many are unreadable."""
+    """Return how many blobs have less redundancy than they should: in all, by reason, and how many are unreadable.
+
+    The counts prove nothing about the `unaudited_shards`.
+    """
+    replies = [status.reply for status in statuses if status.reply is not None]
     reasons: Counter[str] = Counter()
-    for status in statuses:
-        if status.reply is not None:
-            reasons.update(dict(status.reply.degraded_objects))
+    for reply in replies:
+        reasons.update(dict(reply.degraded_objects))
     unreadable = sum(
         count for reason, count in reasons.items() if reason.startswith((UNREADABLE_WITHOUT, UNRESTORABLE))
     )
-    return {"count": reasons.total(), "reasons": dict(sorted(reasons.items())), "unreadable": unreadable}
+    return {
+        "count": reasons.total(),
+        "reasons": dict(sorted(reasons.items())),
+        "unreadable": unreadable,
+        "unaudited_shards": unaudited_shards(replies, current_leaders(replies)),
+    }
 
 
 def degraded_objects_text(statuses: Sequence[NodeStatus]) -> list[str]:
     """Return a line for each reason why blobs are unreadable, or have less redundancy than they should."""
-    lines = [_describe_degraded(*pair) for pair in degraded_objects_document(statuses)["reasons"].items()]
-    return [*lines, "  (as of the last audit, which can be several seconds old)"] if lines else []
+    document = degraded_objects_document(statuses)
+    lines = [_describe_degraded(*pair) for pair in document["reasons"].items()]
+    if unaudited := document["unaudited_shards"]:
+        lines = [f"{line} (as of an outdated audit)" for line in lines]
+        shards = format_count(len(unaudited), "shard")
+        lines.append(f"the redundancy of blobs in {shards} is unknown until the next audit, which is due in seconds")
+    return lines
 
 
 def _describe_degraded(reason: str, count: int) -> str:
@@ -386,6 +400,7 @@ def list_problems(document: JsonObject) -> tuple[list[str], list[str]]:
         "replicas disagree": document["disagreements"],
         f"{format_count(objects['unreadable'], 'object is', 'objects are')} unreadable": objects["unreadable"],
         "objects have reduced redundancy": objects["count"] > objects["unreadable"],
+        "blobs await an audit": objects["unaudited_shards"],
         "replica moves are blocked": document["stuck"],
         "deliveries are overdue": backlogs,
         f"{format_count(len(faults), 'fault is', 'faults are')} injected": faults,

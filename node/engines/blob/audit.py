@@ -17,6 +17,7 @@ from typing import Any
 
 from tenfold.client.blob.store import BlobStore
 from tenfold.client.core.tasks import ClientClock
+from tenfold.cluster.blobs.audits import condition_of
 from tenfold.cluster.blobs.redundancy import (
     UNREADABLE_WITHOUT,
     UNRESTORABLE,
@@ -35,6 +36,7 @@ from tenfold.node.engines.blob.referenced import reference_pages
 from tenfold.node.engines.blob.survey import Survey
 from tenfold.node.engines.database.database import Execute
 from tenfold.node.replication.replica import Replica
+from tenfold.proto.gen.node_pb2 import BlobAudit, StatusReply
 
 UNPROMPTED_EVERY_S = 3600.0
 """How often an audit runs although no node has reported a change."""
@@ -60,6 +62,9 @@ class Auditor:
         self._write_failures: dict[str, str] = {}
         self._conditions: object = None
         """The placement, the led shards and the nodes' setbacks at the last audit."""
+        self._placement: object = None
+        self._witnesses: dict[str, str] = {}
+        """The condition of each node that has answered throughout the last audit."""
         self._not_before_s = 0.0
         self._repeat_at_s = 0.0
         """When to audit again although the conditions are the same."""
@@ -70,6 +75,12 @@ class Auditor:
             (self._degraded_by_shard.get(replica.shard, Counter()) for replica in self._led_replicas()), Counter()
         )
 
+    def report(self) -> StatusReply:
+        """Return the counts, and the evidence from which a reader can tell whether they are outdated."""
+        shards = self._degraded_by_shard if self._placement == self._stores.placement_inputs() else ()
+        evidence = BlobAudit(shards=list(shards), witnesses=self._witnesses, condition=self._chunks.condition)
+        return StatusReply(degraded_objects=dict(self.count_degraded()), blob_audit=evidence)
+
     async def audit(self) -> None:
         """Audit the shards if there is a reason to."""
         replicas = self._led_replicas()
@@ -79,13 +90,25 @@ class Auditor:
         replies = await survey.ask_each(dict.fromkeys(self._stores.nodes(), (NO_FILE,)))
         self._write_failures = {node: reply.write_failure for node, reply in replies.items() if reply.write_failure}
         setbacks = {node: (reply.incarnation, reply.setbacks, reply.write_failure) for node, reply in replies.items()}
-        conditions = (self._stores.placement_inputs(), [replica.shard for replica in replicas], setbacks)
+        placement = self._stores.placement_inputs()
+        conditions = (placement, [replica.shard for replica in replicas], setbacks)
         started_s = self._clock.monotonic()
         if conditions == self._conditions and started_s < self._repeat_at_s:
             return
         previous = self.count_degraded()
-        self._degraded_by_shard = {replica.shard: await self._audit_shard(replica, survey) for replica in replicas}
-        self._conditions = conditions
+        degraded_by_shard = {}
+        for replica in replicas:
+            degraded = await self._audit_shard(replica, survey)
+            if replica.leading:  # Otherwise the audit has ended early.
+                degraded_by_shard[replica.shard] = degraded
+        self._degraded_by_shard = degraded_by_shard
+        self._conditions = (placement, list(degraded_by_shard), setbacks)
+        self._placement = placement
+        self._witnesses = {
+            node: condition_of(reply.incarnation, reply.setbacks)
+            for node, reply in replies.items()
+            if node not in survey.silent
+        }
         self._schedule_next(started_s, previous, survey)
 
     def _schedule_next(self, started_s: float, previous: Counter[str], survey: Survey) -> None:

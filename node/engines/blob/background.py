@@ -27,7 +27,7 @@ from tenfold.node.storage.chunks import ChunkFiles
 from tenfold.node.storage.folder import RealFolder
 from tenfold.node.storage.threads import Threads
 from tenfold.proto.gen.blob_pb2 import BlobAnswer, BlobOp, BlobQuery
-from tenfold.proto.gen.node_pb2 import StatusReply
+from tenfold.proto.gen.node_pb2 import BlobAudit, StatusReply
 
 if TYPE_CHECKING:
     from tenfold.client.client import Client
@@ -120,6 +120,7 @@ class BlobTasks(BackgroundTasks):
         node = host.node
         await chunks.in_use.wait()
         node.reports.status["chunk repair"] = lambda: StatusReply(missing_files=1)  # Unknown until the repairer runs.
+        node.reports.status["blob audit"] = lambda: StatusReply(blob_audit=BlobAudit(condition=chunks.condition))
         blob = (await host.client()).blob._store
         # These modules import the client, which most nodes never need.
         from tenfold.node.engines.blob.audit import Auditor
@@ -130,7 +131,7 @@ class BlobTasks(BackgroundTasks):
         node.reports.status["chunk repair"] = lambda: StatusReply(missing_files=repairer.count_backlog())
         collector = GarbageCollector(blob, chunks, node.ports.clock, factor)
         auditor = Auditor(blob, chunks, node.ports.clock, node.shards.led_replicas)
-        node.reports.status["blob audit"] = lambda: StatusReply(degraded_objects=dict(auditor.count_degraded()))
+        node.reports.status["blob audit"] = auditor.report
 
         await asyncio.gather(
             repeat(repairer.repair, REPAIR_EVERY_S * factor, wake=self._new_loss_event()),

@@ -168,9 +168,13 @@ def test_an_unreadable_object_is_not_said_to_have_reduced_redundancy():
         "2 objects with reduced redundancy: n3 does not answer",
         f"3 objects are unreadable: {UNRESTORABLE}",
         "1 object is unreadable without n3, n4",
-        "  (as of the last audit, which can be several seconds old)",
     ]
-    assert view.degraded_objects_document(statuses) == {"count": 6, "reasons": reasons, "unreadable": 4}
+    assert view.degraded_objects_document(statuses) == {
+        "count": 6,
+        "reasons": reasons,
+        "unreadable": 4,
+        "unaudited_shards": [],
+    }
 
 
 @pytest.mark.parametrize(
