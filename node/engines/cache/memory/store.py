@@ -52,6 +52,15 @@ class Store(Protocol):
     def is_prepared(self, key: bytes) -> bool:
         """Return whether a prepared transaction across shards has locked a key, so that commands on it must wait."""
 
+    def is_written_externally(self, key: bytes) -> bool:
+        """Return whether a write of the key that does not come from the keyspace is in flight."""
+
+    def is_reserved(self, key: bytes) -> bool:
+        """Return whether such a write was refused, and counts in `busy_keys` until it returns."""
+
+    def claim(self, key: bytes) -> None:
+        """Keep such writes from overtaking a waiting command indefinitely."""
+
     def load(self, key: bytes) -> Value | None:
         """Read a key into the keyspace's memory, and return its value, or None if it does not exist."""
 

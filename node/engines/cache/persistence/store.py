@@ -97,6 +97,15 @@ class BoundStore:
     def is_prepared(self, key: bytes) -> bool:
         return self.prefix + key in self.locks.by_key
 
+    def is_written_externally(self, key: bytes) -> bool:
+        return key in self.writes.external_writes
+
+    def is_reserved(self, key: bytes) -> bool:
+        return key in self._ordering.turns.reserved
+
+    def claim(self, key: bytes) -> None:
+        self._ordering.turns.claim(key)
+
     def prepared_transactions(self) -> set[bytes]:
         """Return the IDs of the prepared transactions that have locked keys of the keyspace."""
         return {lock.intent.id for lock in self.locks.where(lambda name: name.startswith(self.prefix))}

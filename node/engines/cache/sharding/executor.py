@@ -45,11 +45,24 @@ def find_conflict(context: Context, local_keys: LocalKeys, *, write: bool = Fals
         if holder is not None and holder != context.lock_token:
             return state
         space = state.space(context.db)
+        store = space.store
         if write and key in space.busy_keys:
-            return state
-        if holder is None and space.store is not None and space.store.is_prepared(key):
+            if store is not None and store.is_written_externally(key):
+                _claim(context, local_keys)
+            # The external write for which the key is reserved is itself waiting for the lock.
+            is_reserved_behind_lock = holder is not None and store is not None and store.is_reserved(key)
+            if space.busy_keys[key] > is_reserved_behind_lock:
+                return state
+        if holder is None and store is not None and store.is_prepared(key):
             return state
     return None
+
+
+def _claim(context: Context, local_keys: LocalKeys) -> None:
+    """Claim all keys of a command that waits for an external write, because it needs them at the same moment."""
+    for key, state in local_keys.items():
+        if (store := state.space(context.db).store) is not None:
+            store.claim(key)
 
 
 def _group_keys(spaces: dict[bytes, Keyspace]) -> KeysBySpace:

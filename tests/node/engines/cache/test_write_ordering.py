@@ -11,8 +11,9 @@ from tenfold.client.queue import write_key_op
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node.engines.background import commit_locally
 from tenfold.node.engines.cache.memory.values import pack
-from tenfold.node.engines.cache.persistence.flush import build_proposal
+from tenfold.node.engines.cache.persistence.flush import build_proposal, has_failed
 from tenfold.node.engines.cache.persistence.handover import InheritedWrites
+from tenfold.node.engines.cache.persistence.turns import RESERVATION_S
 from tenfold.node.engines.cache.reply import Context
 from tenfold.node.engines.cache.sharding import executor, router
 from tenfold.node.engines.cache.sharding.shard_operations import run_on_shard
@@ -301,3 +302,49 @@ async def test_a_clients_transaction_across_shards_replaces_what_write_back_has_
             for key in keys:
                 await (transaction.put(f"users/{key}", value) if value else transaction.delete(f"users/{key}"))
         assert [await leader.query(f"GET {key}") for key in keys] == [value] * len(keys)
+
+
+async def try_put(leader, name=b"users/key"):
+    proposal = build_proposal(Latch(), {name: b"100"})
+    leader.state.replica.propose(proposal)
+    await proposal.latch.future
+    return not has_failed(proposal)
+
+
+@pytest.mark.parametrize("command", ["INCR key", "MSET key 1 other 2"])
+async def test_continuous_external_writes_do_not_starve_a_command(command):
+    async with bound_leader(nodes=3, write="through") as leader:
+        await leader.query("GET key")
+        puts = []
+
+        async def keep_putting(name):
+            while len(puts) < 200:
+                puts.append(asyncio.create_task(try_put(leader, name)))
+                await leader.world.advance_time(0.0005)
+
+        writers = asyncio.gather(keep_putting(b"users/key"), keep_putting(b"users/other"))
+        await leader.world.advance_time(0.002)
+        await leader.query(command)
+        assert len(puts) < 200
+        await writers
+        await leader.world.advance_time(0.2)
+        assert await try_put(leader)
+
+
+@pytest.mark.parametrize("returns", [True, False])
+async def test_a_refused_external_write_goes_before_the_next_script(returns):
+    async with bound_leader(nodes=3, write="through") as leader:
+
+        async def script():
+            async with KeyLocks(leader.engine, Context(db=BOUND), [b"key"]) as context:
+                return await leader.engine.router.query(context, [b"INCR", b"key"])
+
+        async with KeyLocks(leader.engine, Context(db=BOUND), [b"key"]) as context:
+            next_script = asyncio.create_task(script())
+            assert not await try_put(leader)
+            refused_s = leader.world.loop.time()
+            assert await leader.engine.router.query(context, [b"INCR", b"key"]) == 1
+            assert leader.world.loop.time() - refused_s < RESERVATION_S / 2, "the holder does not wait"
+        await leader.world.advance_time(RESERVATION_S / 2)
+        assert not returns or await try_put(leader)
+        assert await next_script == (101 if returns else 2)
