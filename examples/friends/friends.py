@@ -7,7 +7,7 @@ import os
 import sys
 from collections import defaultdict
 
-from neo4j import Driver, GraphDatabase, RoutingControl
+from neo4j import Driver, GraphDatabase, ManagedTransaction, RoutingControl
 from neo4j.exceptions import IncompleteCommit
 
 NAIVE = "--naive" in sys.argv
@@ -41,8 +41,13 @@ Recommendations = list[tuple[str, int]]
 
 def setup(driver: Driver) -> None:
     """Start from a graph with all people and no friendships."""
-    driver.execute_query("MATCH (n) DETACH DELETE n", database_=GRAPH)
-    driver.execute_query("UNWIND $names AS name CREATE (:Person {name: name})", names=PEOPLE, database_=GRAPH)
+
+    def replace_all(transaction: ManagedTransaction) -> None:
+        transaction.run("MATCH (n) DETACH DELETE n")
+        transaction.run("UNWIND $names AS name CREATE (:Person {name: name})", names=PEOPLE)
+
+    with driver.session(database=GRAPH) as session:
+        session.execute_write(replace_all)
 
 
 def befriend(driver: Driver, name: str, other: str) -> None:

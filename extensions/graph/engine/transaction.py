@@ -86,8 +86,8 @@ class Transaction:
             # The first write catches up too, because other writers may have committed before this one got its turn.
             if self._base is None or is_first_write or worker.position(self.graph) != self._base:
                 await self._move_to_current_state(worker)
-            if self._base == Position() and not self.has_written and self.graph not in PERMANENT_GRAPHS:
-                raise GraphError(Status.DATABASE_NOT_FOUND, f"there is no graph {self.graph!r}; a write creates it")
+            if not query.may_write:
+                self._require_graph()
             result = await self._execute(worker, query)
         self._history.append((query, result.digest))
         if self._turn is not None:
@@ -132,6 +132,7 @@ class Transaction:
     async def _try_commit(self) -> bool:
         """Commit and return True. If the graph is no longer at the base, wait for a new turn and return False."""
         self._remaining_s()  # A transaction that has timed out must not commit.
+        self._require_graph()
         if self._base is None or not self._changes:
             return True  # It takes effect at the moment at which it read its base.
         committed = await self._graphs.storage.commit(self.graph, self._base, self._changes)
@@ -140,6 +141,13 @@ class Transaction:
             self._end_turn()
             await self._take_turn()
         return committed is not None
+
+    def _require_graph(self) -> None:
+        """Raise GraphError if the graph does not exist, and the changes so far would not create it."""
+        if self._base == Position() and not self._changes and self.graph not in PERMANENT_GRAPHS:
+            raise GraphError(
+                Status.DATABASE_NOT_FOUND, f"there is no graph {self.graph!r}; its first change creates it"
+            )
 
     async def _move_to_current_state(self, worker: Worker) -> None:
         """Update the worker's copy. If its state then differs from the base, make it the base and replay the queries.

@@ -179,15 +179,19 @@ def test_graphs_are_separate(world, here):
         other.run("DROP DATABASE other").consume()
 
 
-def test_a_graph_that_does_not_exist_cannot_be_read(world):
+def test_a_graph_that_does_not_exist_can_only_be_created(world):
     """Neo4j's manual, "Status codes", gives DatabaseNotFound for a request to a database that does not exist."""
     driver = world.drivers[0]
-    with pytest.raises(neo4j.exceptions.ClientError) as caught:
-        driver.execute_query(COUNT, database_="freinds")
-    assert caught.value.code == "Neo.ClientError.Database.DatabaseNotFound"
+    for query in COUNT, "MATCH (n) SET n.seen = true":
+        with pytest.raises(neo4j.exceptions.ClientError) as caught:
+            driver.execute_query(query, database_="freinds")
+        assert caught.value.code == "Neo.ClientError.Database.DatabaseNotFound"
+        with driver.session(database="freinds") as session, pytest.raises(ClientError, match="there is no graph"):
+            session.run(query).consume()
     driver.execute_query("CALL dbms.components()", database_="system")
     with driver.session(database="friends") as session:
         with session.begin_transaction() as transaction:
+            transaction.run("MATCH (n) DELETE n")
             transaction.run("CREATE ()")
             assert value(transaction, COUNT) == 1
         session.run("MATCH (n) DELETE n").consume()
