@@ -54,6 +54,13 @@ def delay_closes(listener: socket.socket) -> None:
         _attach_filter(listener)
 
 
+class IdentifiedProtocol(asyncio.Protocol):
+    """A protocol whose server may identify the client before `connection_made`, which a TLS handshake delays."""
+
+    is_owner: bool | None = None
+    """The result of `identify_client`, if the server has called it."""
+
+
 def identify_client(transport: asyncio.BaseTransport) -> bool:
     """Return whether a connection was opened by this process's user, and let it close from now on."""
     connection = transport.get_extra_info("socket")

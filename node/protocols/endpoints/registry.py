@@ -182,13 +182,13 @@ class Endpoints:
             sock.host_names = self.host_names
             sock.release = self.release
             sock.admits_only_own_user = self.settings.admits_only_own_user
-            if context is not None:
-                sock.tls = EndpointTls(name, lambda: context, is_required=not self.security.is_local_cluster)
-            # `delay_closes` holds back a client's FIN until its user has been identified. The detection of TLS waits
-            # for a client's first byte or its FIN, so the two cannot be combined.
-            sock.delays_closes = PROTOCOLS[name].identifies_closed_clients and sock.tls is None
+            sock.delays_closes = PROTOCOLS[name].identifies_closed_clients
             if sock.delays_closes:
                 delay_closes(sock)
+            if context is not None:
+                sock.tls = EndpointTls(name, lambda: context, is_required=not self.security.is_local_cluster)
+                if sock.delays_closes:
+                    sock.tls.serve_closing_clients(self.security.server_context())
 
     @property
     def addresses(self) -> dict[str, str]:

@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple
 
+from tenfold.cluster.security.closed_clients import IdentifiedProtocol, identify_client
 from tenfold.node.protocols.endpoints.connection_limit import ProtocolFactory
 from tenfold.node.protocols.endpoints.siblings import wait_readable
 
@@ -46,21 +47,34 @@ class EndpointTls:
     """How one protocol's port treats TLS.
 
     `protocol` is the protocol's name. `context` returns the server's TLS context, or None while the port offers no TLS.
-    With `is_required`, plaintext is answered with `refusal` whenever there is a context.
+    With `is_required`, plaintext is answered with `refusal` whenever there is a context. With `identifies_clients`,
+    each client's user is looked up first, because the client may have closed by the end of the handshake.
     """
 
     protocol: str
     context: Callable[[], ssl.SSLContext | None]
     is_required: bool = False
     refusal: bytes = HTTP_REFUSAL
+    identifies_clients: bool = False
     _handovers: set[asyncio.Task[None]] = field(default_factory=set, init=False)  # keeps `_hand_over` tasks alive
+
+    def serve_closing_clients(self, own_context: ssl.SSLContext | None) -> None:
+        """Support clients that send and close without reading. `own_context` must serve no other protocol."""
+        assert own_context is not None
+        own_context.num_tickets = 0  # A client that closes with unread input resets the connection, and loses output.
+        self.context = lambda: own_context
+        self.identifies_clients = True
 
     def wrap(self, factory: ProtocolFactory) -> ProtocolFactory:
         """Return a factory that gives `factory` each connection after its TLS handshake, or as permitted plaintext."""
         return lambda: factory() if self.context() is None else _TakeSocket(partial(self._start_handover, factory))
 
-    def _start_handover(self, factory: ProtocolFactory, connection: socket.socket) -> None:
+    def _start_handover(
+        self, factory: ProtocolFactory, transport: asyncio.BaseTransport, connection: socket.socket
+    ) -> None:
         """Run `_hand_over` for a new connection in the background."""
+        if self.identifies_clients:
+            factory = partial(_create_identified, factory, identify_client(transport))
         task = asyncio.ensure_future(self._hand_over(factory, connection))
         self._handovers.add(task)
         task.add_done_callback(self._handovers.discard)
@@ -109,20 +123,27 @@ class EndpointTls:
         return not self.is_required or is_cancel_request or _is_from_this_process(connection)
 
 
+def _create_identified(factory: ProtocolFactory, is_owner: bool) -> asyncio.BaseProtocol:
+    protocol = factory()
+    assert isinstance(protocol, IdentifiedProtocol)
+    protocol.is_owner = is_owner
+    return protocol
+
+
 class _TakeSocket(asyncio.Protocol):
     """Takes a connection away from the event loop before the loop has read from it.
 
-    `on_socket` gets a duplicate of the socket, which keeps the connection open when the transport is closed.
+    `on_socket` also gets a duplicate of the socket, which keeps the connection open when the transport is closed.
     """
 
-    def __init__(self, on_socket: Callable[[socket.socket], None]) -> None:
+    def __init__(self, on_socket: Callable[[asyncio.BaseTransport, socket.socket], None]) -> None:
         self._on_socket = on_socket
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         with suppress(OSError):
             connection = socket.socket(fileno=os.dup(transport.get_extra_info("socket").fileno()))
             connection.setblocking(False)
-            self._on_socket(connection)
+            self._on_socket(transport, connection)
         transport.close()
 
 

@@ -25,7 +25,7 @@ import structlog
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.limits import MIB
-from tenfold.cluster.security.closed_clients import identify_client
+from tenfold.cluster.security.closed_clients import IdentifiedProtocol, identify_client
 from tenfold.extensions.memcached.protocols.memcached.batched_gets import PLAIN_GET, BatchedGets, WaitingGet
 from tenfold.extensions.memcached.protocols.memcached.batched_sets import BatchedSets, parse_plain_set
 from tenfold.extensions.memcached.protocols.memcached.errors import (
@@ -145,7 +145,7 @@ class Server(Pipeline[Request, bytes]):
         return Outcome("miss" if reply == b"END\r\n" else render(reply), is_miss=reply in MISSES)
 
 
-class Connection(asyncio.Protocol):
+class Connection(IdentifiedProtocol):
     """Serves one client."""
 
     _transport: asyncio.Transport
@@ -197,7 +197,7 @@ class Connection(asyncio.Protocol):
         """Register the connection, and admit its client without a login if it is the cluster's own system user."""
         self._transport = cast("asyncio.Transport", transport)
         self._transport.set_write_buffer_limits(UNSENT_BYTES_MAX)
-        is_owner = identify_client(transport)
+        is_owner = identify_client(transport) if self.is_owner is None else self.is_owner
         self._session = Session(self._engine.env.host.settings, self._hook, self.close, is_own_user=is_owner)
         self._server.connections.add(self)
         self._engine.env.memcached.connections += 1
