@@ -342,7 +342,8 @@ def test_search(clients, name):
     ]
     for expected, query in queries:
         assert search_ids(clients, alias, query) == [expected], query
-    unchanged = {"if_seq_no": clients.written[name]["search"]["seq_no"], "if_primary_term": 1}
+    term = search.get(index=alias, id="fox")["_primary_term"]  # A restore changes it.
+    unchanged = {"if_seq_no": clients.written[name]["search"]["seq_no"], "if_primary_term": term}
     search.index(index=alias, id="fox", document={"title": "A sleeping hen"}, refresh=True, **unchanged)
     assert search_ids(clients, index, {"match": {"title": "hen"}}) == ["fox", "hen"]
     clients.native.kv.put(f"users/{name}/bob", json.dumps({"city": "Vienna"}))

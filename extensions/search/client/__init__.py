@@ -371,8 +371,7 @@ class Search(ShardMethods):
             if version:
                 condition = {"version": version, "version_type": "external"}
             elif id in existing:
-                # Elasticsearch requires a primary term beside the sequence number. Here it is always 1.
-                condition = {"if_seq_no": existing[id]["_seq_no"], "if_primary_term": 1}
+                condition = {"if_seq_no": existing[id]["_seq_no"], "if_primary_term": existing[id]["_primary_term"]}
             action = {"_id": id} | condition
             if document is None:
                 lines.append({"delete": action})

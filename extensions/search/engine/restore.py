@@ -1,5 +1,8 @@
-"""Advances the sequence number of documents when a backup is restored. See node/engines/database/counters.py."""
+"""Advances the sequence number and the primary term after a restore. See node/engines/database/counters.py."""
 
+import msgspec
+
+from tenfold.extensions.search.engine.store import PRIMARY_TERM_COUNTER
 from tenfold.node.engines.database.counters import advance_autoincrement, last_autoincrement
 from tenfold.node.engines.database.database import Execute
 
@@ -10,13 +13,22 @@ SEARCH_SEQ_JUMP_MIN = 1 << 20
 
 
 def advance_counters(sql: Execute, floor: int) -> None:
-    """Make the sequence number jump, so that an old `if_seq_no` matches no newer write.
+    """Begin a new primary term, so that no earlier `if_seq_no` matches, and make the sequence number jump.
 
-    New indexes also take their ids from it. With a repeated id, a new index would inherit the documents that a lost
+    New indexes take their ids from that. With a repeated id, a new index would inherit the documents that a lost
     index has left in other shards.
     """
     floor //= COMMITS_PER_SEARCH_SEQ
+    _begin_term(sql, max(floor, last_autoincrement(sql, PRIMARY_TERM_COUNTER) + 1, 2))
     last_number = last_autoincrement(sql, "doc")
     if last_number >= floor:
         floor = last_number + SEARCH_SEQ_JUMP_MIN + floor % SEARCH_SEQ_JUMP_MIN
     advance_autoincrement(sql, "doc", floor)
+
+
+def _begin_term(sql: Execute, term: int) -> None:
+    """Give `term` to the indexes whose home is this shard, and to those that are created here later."""
+    advance_autoincrement(sql, PRIMARY_TERM_COUNTER, term)
+    for name, body in sql("SELECT name, body FROM home WHERE idx != 0").fetchall():  # An alias has no number.
+        definition = msgspec.json.decode(body) | {"primary_term": term}
+        sql("UPDATE home SET body=? WHERE name=?", (msgspec.json.encode(definition), name))

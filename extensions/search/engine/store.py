@@ -44,6 +44,8 @@ DROPPED_VERSION = 1 << 32
 """The version that marks a dropped index in `known`. It is higher than any real one."""
 SEQ_BITS = 40
 """The low bits of an index's number, which hold a sequence number. The higher bits hold its home shard."""
+PRIMARY_TERM_COUNTER = "primary term of search"
+"""The row of `sqlite_sequence` with the `primary_term` of new indexes. Only a restored shard has it."""
 
 
 class DocumentRow(NamedTuple):
@@ -224,6 +226,8 @@ class Store(BaseStore[SearchOps, SearchQuery]):
         requested = msgspec.json.decode(op.source)
         # The requested fields are added to an empty mapping, in the same way as fields that are mapped later.
         without_fields = requested | {"number": number, "version": 1} | empty_mapping()
+        if term := self._sql("SELECT seq FROM sqlite_sequence WHERE name=?", (PRIMARY_TERM_COUNTER,)).get:
+            without_fields["primary_term"] = term
         encoded = msgspec.json.encode(add_fields(without_fields, requested["properties"]))
         self._sql("INSERT INTO home VALUES(?,?,?)", (op.name, number, encoded))
         return SearchOutcome(source=encoded)

@@ -29,8 +29,6 @@ REQUEST_TIMEOUT_S = 8
 ERROR_CODES = {404: Code.INVALID_ARGUMENT, 409: Code.CONDITION_FAILED}
 """The definite error for each HTTP status. Any other status leaves the outcome unknown."""
 JSON_HEADERS = {"content-type": "application/json", "accept": "application/json"}
-PRIMARY_TERM = 1
-"""The primary term that the endpoint reports for every document. A condition on `_seq_no` must name it."""
 DRAFT_FRACTION = 0.3
 """The fraction of puts that also write a draft."""
 
@@ -51,6 +49,7 @@ class ElasticsearchWorkload(RegisterWorkload):
 
         self._library = elasticsearch
         self._drafts: set[str] = set()  # the IDs of drafts that may still exist
+        self._primary_term = 1  # That of the last response. Only a restore changes it.
         self._reading_back = False
         tls: dict[str, Json] = {"ca_certs": context.processes.ca_file} if context.processes.ca_file else {}
         client = elasticsearch.AsyncElasticsearch(context.processes.variables["ELASTICSEARCH_URL"], **tls)
@@ -124,7 +123,7 @@ class ElasticsearchWorkload(RegisterWorkload):
         """Write if the document has `version`, where 0 means absent. A conflict does not report the current version."""
         if not version:
             return await self._write(key, value, op_type="create")
-        return await self._write(key, value, if_seq_no=version, if_primary_term=PRIMARY_TERM)
+        return await self._write(key, value, if_seq_no=version, if_primary_term=self._primary_term)
 
     async def _write(self, key: str, value: str, document_id: str = "", **params: Json) -> int:
         """Write a document and return its sequence number. Its ID is `key`, unless `document_id` is given.
@@ -136,11 +135,15 @@ class ElasticsearchWorkload(RegisterWorkload):
         path = f"/{INDEX}/_doc/{quote(document_id or key, safe='')}"
         body = {"name": key, "value": value, "copy": {"name": key, "value": value}}
         call = self._elastic.perform_request("POST", path, params=params, headers=JSON_HEADERS, body=body)
-        return int((await self._translate_errors(call))["_seq_no"])
+        response = await self._translate_errors(call)
+        self._primary_term = response["_primary_term"]
+        return int(response["_seq_no"])
 
     async def get(self, key: str, *, deadline_s: float) -> KvValue | None:
         """Read a register by ID during the run, and by a search for its name at the end."""
         hits = await (self._search_by_name(key) if self._reading_back else self._get_by_id(key))
+        if hits:
+            self._primary_term = hits[0]["_primary_term"]
         return value_of_hits(hits)
 
     async def _get_by_id(self, key: str) -> list[Json]:

@@ -50,6 +50,7 @@ class AggregationPlan:
             raise request_error(f"[{path}] has different types in different indexes")
 
     def _format_hits(self, top_hits: Aggregation, hits: list[Json]) -> list[JsonObject]:
-        names = {position: hit["_index"] for position, hit in enumerate(hits)}
+        by_name = {index.name: index for index in self._indexes}
+        indexes = {position: by_name[hit["_index"]] for position, hit in enumerate(hits)}
         numbered = [TargetHit(position, hit) for position, hit in enumerate(hits)]
-        return list(self._hit_plans[id(top_hits)].format_hits(numbered, names)["hits"])
+        return list(self._hit_plans[id(top_hits)].format_hits(numbered, indexes)["hits"])

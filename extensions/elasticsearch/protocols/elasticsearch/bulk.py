@@ -28,7 +28,6 @@ from tenfold.extensions.elasticsearch.protocols.elasticsearch.documents import (
     Write,
     WriteOptions,
     generate_ids,
-    parse_operation,
 )
 from tenfold.extensions.elasticsearch.protocols.elasticsearch.errors import validation_error
 from tenfold.extensions.elasticsearch.protocols.elasticsearch.filters import filter_response
@@ -192,11 +191,11 @@ class _Parser:
         document = b"" if kind == "delete" else self._read_line(DOCUMENT_LINE_BYTES_MAX)
         if len(document) > DOCUMENT_LINE_BYTES_MAX:
             # The action is still validated, with a stand-in that suits every kind and is never written.
-            write = Write(name, parse_operation(kind, action, b'{"doc": {}}', self._generated_ids))
+            write = Write.parse(name, kind, action, b'{"doc": {}}', self._generated_ids)
             reason = f"the document has over {DOCUMENT_LINE_BYTES_MAX} bytes, at most {SOURCE_BYTES_MAX}"
             write.outcome = request_error(reason, "content_too_long_exception", 413)
             return write
-        write = Write(name, parse_operation(kind, action, document, self._generated_ids))
+        write = Write.parse(name, kind, action, document, self._generated_ids)
         if not write.op.id:
             write.outcome = request_error("if [_id] is specified it must not be empty")
         return write

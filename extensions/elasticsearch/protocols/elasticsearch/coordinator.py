@@ -159,11 +159,11 @@ class Coordinator:
             last_hit = hits[-1] if hits and plan.keys else None
             next_state = _state_after_page(state, targets, results, last_hit)
         total = plan.format_total(sum(result["total"] for result in results.values()))
-        index_names = {target.position: target.index.name for target in targets}
+        by_position = {target.position: target.index for target in targets}
         if plan.fields:  # Reading every field of many hits takes a while.
-            response["hits"] = total | await asyncio.to_thread(plan.format_hits, hits, index_names)
+            response["hits"] = total | await asyncio.to_thread(plan.format_hits, hits, by_position)
         else:
-            response["hits"] = total | plan.format_hits(hits, index_names)
+            response["hits"] = total | plan.format_hits(hits, by_position)
         if "track_scores" in plan.request:
             scores = (result["max_score"] for result in results.values() if "max_score" in result)
             response["hits"]["max_score"] = max(scores, default=None)
@@ -173,7 +173,7 @@ class Coordinator:
         if plan.collapse:
             await self._expand_groups(plan, hits, response, None if state is None else _from_the_start(next_state))
         if "suggest" in plan.request:
-            response["suggest"] = plan.format_suggestions(results, index_names)
+            response["suggest"] = plan.format_suggestions(results, by_position)
         if aggregations and indexes:
             response["aggregations"] = await asyncio.to_thread(aggregations.merge, results.values())
         return Page(response, next_state)

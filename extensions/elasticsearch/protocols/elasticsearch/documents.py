@@ -35,7 +35,7 @@ from tenfold.extensions.elasticsearch.protocols.elasticsearch.filters import (
     SourceFilter,
     source_from_parameters,
 )
-from tenfold.extensions.elasticsearch.protocols.elasticsearch.indexes import PRIMARY_TERM, Index, IndexCatalog
+from tenfold.extensions.elasticsearch.protocols.elasticsearch.indexes import Index, IndexCatalog
 from tenfold.extensions.elasticsearch.protocols.elasticsearch.mappings import nest_properties
 from tenfold.extensions.search.client import Search
 from tenfold.extensions.search.engine import defaults
@@ -83,6 +83,18 @@ class Write:
     index_name: str
     op: SearchOp
     outcome: SearchOutcome | ElasticsearchError | TenfoldError | None = None
+    primary_term: int = 0
+    """The term that the request requires, or 0. Once the index is known, it is that index's term."""
+
+    @classmethod
+    def parse(
+        cls, index_name: str, kind: str, action: Mapping[str, Json], body: bytes, generated_ids: Iterator[str]
+    ) -> Write:
+        """Build a write. The other arguments and the errors are those of `parse_operation`."""
+        write = cls(index_name, parse_operation(kind, action, body, generated_ids))
+        if "if_primary_term" in action:
+            write.primary_term = parse_integer("if_primary_term", action["if_primary_term"], 1)
+        return write
 
     def response(self, call: Call | None = None) -> tuple[int, JsonObject]:
         """Return the HTTP status and the body that report the outcome. `call` is the request that gets them."""
@@ -108,7 +120,7 @@ class Write:
                 "_version": outcome.version,
                 "result": result,
                 "_seq_no": outcome.seq,
-                "_primary_term": PRIMARY_TERM,
+                "_primary_term": self.primary_term,
             }
             if call is not None and call.params.get("refresh") == "true" and outcome.kind != SearchOutcome.NOOP:
                 body["forced_refresh"] = True
@@ -215,6 +227,9 @@ class DocumentHandlers:
         valid = [write for write in writes if write.outcome is None]
         for write in valid:
             write.index_name = index.name  # the request may have named an alias
+            if write.primary_term not in (0, index.primary_term):
+                write.op.if_seq = NO_SUCH_SEQ
+            write.primary_term = index.primary_term
             write.op.index = index.number
             write.op.mapping = index.version  # a shard with an older definition returns BEHIND
         by_shard = group_by_key((index.shard_for(write.op.id), write) for write in valid)
@@ -314,7 +329,11 @@ class DocumentHandlers:
         status, response = write.sole_response(call)
         if write.op.returns_source and isinstance(write.outcome, SearchOutcome) and "error" not in response:
             source = source_filter.source_member(msgspec.json.decode(write.outcome.source))
-            response["get"] = {"_seq_no": write.outcome.seq, "_primary_term": PRIMARY_TERM, "found": True} | source
+            response["get"] = {
+                "_seq_no": write.outcome.seq,
+                "_primary_term": write.primary_term,
+                "found": True,
+            } | source
         return status, response
 
     def _parse_write(self, kind: str, call: Call, body: bytes) -> Write:
@@ -323,9 +342,7 @@ class DocumentHandlers:
         action = {name: params[name] for name in ACTION_KEYS.split() if name in params}
         if "id" in call.path:
             action["_id"] = call.path["id"]
-        return Write(
-            call.index_expression, parse_operation(params.get("op_type", kind), action, body, self._generated_ids)
-        )
+        return Write.parse(call.index_expression, params.get("op_type", kind), action, body, self._generated_ids)
 
 
 async def _check_documents(checker: DocumentChecker, writes: list[Write]) -> None:
@@ -404,9 +421,7 @@ def _add_conditions(op: SearchOp, action: Mapping[str, Json]) -> None:
         raise validation_error("[version] and [version_type] cannot be used with [if_seq_no] or in an update")
     if by_seq_no:  # sequence numbers begin at 1
         seq = parse_integer("if_seq_no", action["if_seq_no"])
-        term = parse_integer("if_primary_term", action["if_primary_term"], 1)
-        can_match = 0 < seq < NO_SUCH_SEQ and term == PRIMARY_TERM
-        op.if_seq = seq if can_match else NO_SUCH_SEQ
+        op.if_seq = seq if 0 < seq < NO_SUCH_SEQ else NO_SUCH_SEQ
     if by_version:
         version = parse_integer("version", action.get("version", 0))
         if action.get("version_type") != "external" or not 1 <= version <= EXTERNAL_VERSION_MAX:

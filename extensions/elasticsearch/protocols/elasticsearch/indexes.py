@@ -60,8 +60,6 @@ NAME = re.compile(r"(?!\.\.?$)(?![_+-])[^\\/*?\"<>| ,#:]+")
 """The characters of a valid name (see `NAME_RULE`). The names `.` and `..` are not allowed either."""
 NAME_BYTES_MAX = 255
 NAME_RULE = f'has at most {NAME_BYTES_MAX} bytes, none of \\/*?"<>|,#: or spaces, and no _, - or + at its start'
-PRIMARY_TERM = 1
-"""The `_primary_term` of every document. Sequence numbers survive a change of leader, so no other term is needed."""
 INDEX_SHARDS_MAX = 1024  # as in Elasticsearch
 NAME_CACHE_EXPIRY_S = LEASE_S * CLOCK_DRIFT
 """After this long, no node still has a cached meaning of a name."""
@@ -82,6 +80,8 @@ class Index:
         self.definition = definition
         self.number: int = definition["number"]
         self.version: int = definition["version"]
+        self.primary_term: int = definition.get("primary_term", 1)
+        """That of all its documents. Only a restore changes it, because sequence numbers survive a failover."""
         self.shard_count: int = min(definition["shards"], search.shards)
         self.home_shard = search.home_shard(name)
         # Shards are numbered from 1, and the list wraps around after the last one.

@@ -18,7 +18,7 @@ from tenfold.extensions.elasticsearch.protocols.elasticsearch.filters import (
     SourceFilter,
     source_from_parameters,
 )
-from tenfold.extensions.elasticsearch.protocols.elasticsearch.indexes import PRIMARY_TERM, Index, IndexCatalog
+from tenfold.extensions.elasticsearch.protocols.elasticsearch.indexes import Index, IndexCatalog
 from tenfold.extensions.search.engine import defaults
 from tenfold.extensions.search.engine.errors import ElasticsearchError, parsing_error, request_error
 from tenfold.extensions.search.engine.messages import Json, JsonObject
@@ -158,5 +158,5 @@ def _format_document(
     response: JsonObject = {"_index": index.name, "_id": document_id, "found": document is not None}
     if document is None:
         return response
-    response |= {"_version": document.version, "_seq_no": document.seq, "_primary_term": PRIMARY_TERM}
+    response |= {"_version": document.version, "_seq_no": document.seq, "_primary_term": index.primary_term}
     return response | source_filter.source_member(document.source)

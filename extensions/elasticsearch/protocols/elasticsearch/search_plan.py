@@ -12,7 +12,7 @@ from typing import NamedTuple
 from tenfold.extensions.elasticsearch.protocols.elasticsearch.collapse import Collapse, parse_collapse
 from tenfold.extensions.elasticsearch.protocols.elasticsearch.filters import SourceFilter
 from tenfold.extensions.elasticsearch.protocols.elasticsearch.hit_fields import FIELD_LISTS, HitFields, ignored_paths
-from tenfold.extensions.elasticsearch.protocols.elasticsearch.indexes import PRIMARY_TERM, Index
+from tenfold.extensions.elasticsearch.protocols.elasticsearch.indexes import Index
 from tenfold.extensions.elasticsearch.protocols.elasticsearch.settings import WINDOW_SETTING
 from tenfold.extensions.elasticsearch.protocols.elasticsearch.sorting import (
     BY_SCORE,
@@ -94,19 +94,19 @@ class SearchPlan:
             return {}
         return {"total": {"value": min(total, limit), "relation": "gte" if total > limit else "eq"}}
 
-    def format_hits(self, hits: list[TargetHit], index_names: Mapping[int, str]) -> JsonObject:
-        """Return `max_score` and `hits` of the response. `index_names` are by target position."""
+    def format_hits(self, hits: list[TargetHit], indexes: Mapping[int, Index]) -> JsonObject:
+        """Return `max_score` and `hits` of the response. `indexes` are by target position."""
         has_source = "_source" in as_list(self.body.get("stored_fields", "_source"))
         source_filter = SourceFilter(self.body.get("_source", has_source))
         with_version = _is_set(self.body, "version")
         with_seq_no = _is_set(self.body, "seq_no_primary_term")
         entries = []
         for position, hit in hits:
-            entry: JsonObject = {"_index": index_names[position], "_id": hit["_id"], "_score": hit["_score"]}
+            entry: JsonObject = {"_index": indexes[position].name, "_id": hit["_id"], "_score": hit["_score"]}
             if with_version:
                 entry["_version"] = hit["_version"]
             if with_seq_no:
-                entry |= {"_seq_no": hit["_seq_no"], "_primary_term": PRIMARY_TERM}
+                entry |= {"_seq_no": hit["_seq_no"], "_primary_term": indexes[position].primary_term}
             if "highlight" in hit:
                 entry["highlight"] = hit["highlight"]
             if "inner_hits" in hit:
@@ -134,8 +134,8 @@ class SearchPlan:
         if index.lenient_fields and (ignored := ignored_paths(index, hit["_source"])):
             entry["_ignored"] = ignored
 
-    def format_suggestions(self, results: Mapping[int, ShardResult], index_names: Mapping[int, str]) -> JsonObject:
-        """Return `suggest` of the response. `results` and `index_names` are by target position.
+    def format_suggestions(self, results: Mapping[int, ShardResult], indexes: Mapping[int, Index]) -> JsonObject:
+        """Return `suggest` of the response. `results` and `indexes` are by target position.
 
         This removes `_source` from the suggestions in `results`, so it can be called only once for them.
         """
@@ -146,7 +146,7 @@ class SearchPlan:
             for position, result in results.items():
                 for option in result.get("suggest", {}).get(suggestion.name, ()):
                     source = source_filter.source_member(option.pop("_source"))
-                    options.append(option | {"_index": index_names[position]} | source)
+                    options.append(option | {"_index": indexes[position].name} | source)
             prefix = "completion#" if self.options.typed_keys else ""
             members[prefix + suggestion.name] = suggestion.merge(options)
         return members
