@@ -159,10 +159,10 @@ def _give_account(check: CheckResult) -> Iterator[tuple[str, Sequence[str]]]:
     yield "skipped", [str(value) for label, value in check.figures if label == "skipped"]
     longest_ms = check.result.max_unavailable_ms
     headline = [one for one in headline_outages(outages) if round(1000 * one.duration_s, 1) == longest_ms][:1]
-    yield (
-        "longest outage",
-        [format_duration(longest_ms / 1000) if longest_ms else "none", *map(describe_outage, headline)],
-    )
+    longest = format_duration(longest_ms / 1000) if longest_ms else "none"
+    if len(headline_outages(outages)) < len(outages):
+        longest += ", for the clients that were not cut off themselves"
+    yield "longest outage", [longest, *map(describe_outage, headline)]
     yield "other outages", outage_lines([one for one in outages if one not in headline], OTHER_OUTAGES_MAX)
 
 

@@ -68,11 +68,13 @@ def sample(offset_s, leader, term=1, events=()):
 SAMPLES = [sample(0, "n1"), sample(2, ""), sample(3.5, "n2", term=2), sample(9, "n2", term=2)]
 
 
-def write_experiment(directory, history):
+def write_experiment(directory, history, zero_s=0.0):
     timeline = ClusterTimeline(START_S)
     for cluster_sample in SAMPLES:
         timeline.add(cluster_sample)
-    check = replace(check_registers(history, directory / "history.jsonl"), faults=find_reported_faults(history))
+    check = replace(
+        check_registers(history, directory / "history.jsonl"), faults=find_reported_faults(history), zero_s=zero_s
+    )
     return write_both(directory, history, check, timeline)
 
 

@@ -5,7 +5,6 @@ from itertools import combinations
 import pytest
 from playwright.sync_api import expect
 
-from tenfold.chaos.base.report.clock import counting_from
 from tenfold.extensions.explorer.chaos_test.page_data import InjectedFault
 from tests.browser import browser, page
 from tests.chaos.base.report.reports import (
@@ -81,8 +80,7 @@ def test_crowded_faults_have_whole_labels_that_do_not_overlap(page, tmp_path):
 
 
 def test_the_charts_count_from_the_start_of_a_timeline(page, tmp_path):
-    with counting_from(5.5):  # the time of the kill
-        page.goto(write_violation(tmp_path).path.as_uri())
+    page.goto(write_experiment(tmp_path, register_history(STALE_READ), zero_s=5.5).path.as_uri())  # the kill's time
     for heading in ("What the clients experienced", "Leaders"):
         chart = page.locator("section", has=page.get_by_role("heading", name=heading)).locator(".chart-plot").first
         zero = chart.get_by_text("0 s", exact=True).bounding_box()

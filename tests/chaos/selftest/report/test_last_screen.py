@@ -330,4 +330,7 @@ def test_the_outage_of_the_clients_that_no_fault_hit_comes_first():
     check = check_of(KEPT)
     result = msgspec.structs.replace(check.result, max_unavailable_ms=2400)
     check = replace(check, result=result, outages=[*own, Outage(40, 2.4, [1], [], OutageCause.ELECTION, "everyone")])
-    assert re.search(r"longest outage +2\.4 s\n +at 40\.0 s, everyone\n  other outages ", last_screen(check))
+    assert re.search(
+        r"longest outage +2\.4 s, for the clients that were not.*\n +at 40\.0 s, everyone\n  other outages ",
+        last_screen(check),
+    )
