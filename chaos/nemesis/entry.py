@@ -6,7 +6,7 @@ from enum import StrEnum
 from itertools import count
 from typing import Self
 
-from tenfold.cluster.faults.parameters import Direction
+from tenfold.cluster.faults.parameters import LIMIT, PERCENT, Direction
 
 KILL_HOLDER = "kill-holder"
 PAUSE_HOLDER = "pause-holder"
@@ -50,6 +50,9 @@ class Entry:
     """Whether a partition of zones also cuts their clients off."""
     suspend: bool = False
     """Whether a pause imitates a suspend of the node's host."""
+    bytes_per_s: int = LIMIT.parse(LIMIT.typical)
+    """The `limit` of a bandwidth fault."""
+    percent: float = float(PERCENT.typical)
 
     @property
     def targets(self) -> tuple[str, ...]:

@@ -178,13 +178,14 @@ def read_targets(value: Value) -> list[str]:
 def _read_setting(parameter: Parameter, value: Value) -> Any:
     """Read the value of one of a fault's parameters."""
 
-    def read_duration() -> object:
+    def read_with_unit() -> object:
         text = value.text()
         with value.locating_errors():
             return parameter.parse(text)
 
     readers: dict[ValueType, Callable[[], object]] = {
-        ValueType.DURATION: read_duration,
+        ValueType.DURATION: read_with_unit,
+        ValueType.BYTE_RATE: read_with_unit,
         ValueType.NODES: lambda: tuple(node.text() for node in value.words()),
         ValueType.DIRECTION: lambda: Direction(value.choice("a direction", Direction)),
         ValueType.NAME: value.text,

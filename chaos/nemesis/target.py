@@ -105,7 +105,7 @@ class Target(Protocol):
         """Freeze the client process that `draw`, in [0, 1), selects, if there is any. Return what resumes it."""
 
     async def add_rule(self, rule: Rule) -> Handle:
-        """Enforce a partition, latency, a slow or full disk or a wrong clock, until the handle is removed."""
+        """Enforce a fault of the network, a slow or full disk or a wrong clock, until the handle is removed."""
 
     def cut_clients(self, nodes: Sequence[str]) -> Handle:
         """Keep the native clients from reaching the nodes, until the handle is removed."""

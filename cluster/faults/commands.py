@@ -18,7 +18,7 @@ SIMULATE = "tenfold sim run"
 TOP_LEVEL_FAULTS = ("kill", "pause")
 """These are injected by hand with a command of their own, such as `tenfold kill`."""
 
-_OF_NODES = ("kill", "pause", "partition", "latency", "slow-disk", "disk-full", "clock")
+_OF_NODES = ("kill", "pause", "partition", "latency", "bandwidth", "loss", "slow-disk", "disk-full", "clock")
 _LONG = ("stalled-disk", "flapping", "chain", "star")
 _IN_ROUNDS = ("damage", "members", "rolling", "wipe", "zone", "replicas", "standby", "kill-all", "power", "corrupt")
 _OF_HTTP_REQUESTS = ("double-submit", "overlap", "resend")

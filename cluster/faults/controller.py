@@ -19,7 +19,7 @@ from google.protobuf.message import Message
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.faults.handles import ActiveFault, Injection, RuleHandle
 from tenfold.cluster.faults.hits import Hit
-from tenfold.cluster.faults.kinds import Kind
+from tenfold.cluster.faults.kinds import NETWORK_KINDS, Kind
 from tenfold.cluster.faults.parameters import Nodes, split_nodes
 from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.faults.signatures import FaultMethods
@@ -95,7 +95,7 @@ class Faults(FaultMethods[Injection[RuleHandle]]):
         for field, names in (("nodes", rule.nodes), ("peers", rule.peers)):
             if unknown := [name for name in names if name not in members]:
                 raise invalid(field, f"{unknown[0]!r} is not a node of this cluster; choose from {', '.join(members)}")
-        if rule.kind in (Kind.PARTITION, Kind.LATENCY) and set(rule.nodes) == set(members):
+        if rule.kind in NETWORK_KINDS and set(rule.nodes) == set(members):
             raise invalid("nodes", f"a {rule.kind} fault needs a node on the other side, and the cluster has no other")
         for state in states:
             if rule.id in state.removed or any(entry.rule.id == rule.id for entry in state.entries):

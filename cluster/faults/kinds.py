@@ -10,7 +10,7 @@ from typing import Self
 from tenfold.cluster.faults import parameters
 from tenfold.cluster.faults.parameters import Direction, Parameter
 
-__all__ = ["ENDPOINT_KINDS", "INFRASTRUCTURE_KINDS", "Direction", "FaultSpec", "Kind"]
+__all__ = ["ENDPOINT_KINDS", "INFRASTRUCTURE_KINDS", "NETWORK_KINDS", "Direction", "FaultSpec", "Kind"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -76,6 +76,23 @@ class Kind(StrEnum):
             parameters.peers("--to", "Delay only towards"),
             parameters.DIRECTION,
         ),
+        at_endpoint=False,
+    )
+    BANDWIDTH = "bandwidth", FaultSpec(
+        title="Limited bandwidth",
+        summary="Limit the bandwidth between nodes.\n\n"
+        "The limit applies to the link to each peer, in each direction. Connections share it equally.",
+        meaning="The links between this node and the others had little bandwidth, so messages queued.",
+        parameters=(parameters.LIMIT, parameters.peers("--to", "Limit only the links to"), parameters.DIRECTION),
+        at_endpoint=False,
+    )
+    LOSS = "loss", FaultSpec(
+        title="Packet loss",
+        summary="Lose packets between nodes.\n\n"
+        "As on TCP, a lost packet stalls its connection until it is sent again: for a round trip if later packets "
+        "reveal the loss, and otherwise for 200 ms or more.",
+        meaning="Packets between this node and the others were lost, and connections stalled until they were resent.",
+        parameters=(parameters.PERCENT, parameters.peers("--to", "Affect only the links to"), parameters.DIRECTION),
         at_endpoint=False,
     )
     SLOW_DISK = "slow-disk", FaultSpec(
@@ -217,3 +234,5 @@ ENDPOINT_KINDS = frozenset(kind for kind in Kind if kind.spec.at_endpoint)
 """The kinds that affect single requests of one protocol."""
 INFRASTRUCTURE_KINDS = frozenset(Kind) - ENDPOINT_KINDS
 """The kinds that affect a node's network, disk or clock."""
+NETWORK_KINDS = tuple(kind for kind in Kind if parameters.DIRECTION in kind.spec.parameters)
+"""The kinds that affect the links between nodes."""

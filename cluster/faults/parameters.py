@@ -7,6 +7,7 @@ from enum import Enum, StrEnum, auto
 from typing import Any
 
 from tenfold.cluster.faults.durations import require_unit, to_seconds
+from tenfold.cluster.formats.sizes import to_bytes_per_s
 
 Nodes = str | Iterable[str]
 """One node, several nodes separated by commas, or a list of nodes."""
@@ -24,6 +25,7 @@ class ValueType(Enum):
     """What a parameter holds."""
 
     DURATION = auto()
+    BYTE_RATE = auto()
     NODES = auto()
     DIRECTION = auto()
     NAME = auto()
@@ -47,7 +49,7 @@ class Parameter:
     label: str = ""
     """Its label in the dashboard's form, which leaves out a parameter that has none."""
     typical: str = ""
-    """The value with which the dashboard's form starts. An experiment uses it for a duration that is left out."""
+    """The value with which the dashboard's form starts. An experiment uses it for a value that is left out."""
     flag: str = ""
     """The option of the command line, if that differs from the name."""
     needs_unit: bool = False
@@ -68,6 +70,8 @@ class Parameter:
             if self.needs_unit:
                 require_unit(self.name, value)
             return to_seconds(self.name, value)
+        if self.type is ValueType.BYTE_RATE:
+            return to_bytes_per_s(self.name, value)
         if self is CODE and type(value) is int:  # such as 503 or 40001
             return str(value)
         return split_nodes(value or ()) if self.type is ValueType.NODES else value
@@ -112,6 +116,18 @@ DIRECTION = Parameter(
     Direction.BOTH,
     "Affect traffic to the nodes (in), from the nodes (out), or in both directions.",
     "Direction",
+)
+LIMIT = Parameter(
+    "limit",
+    "bytes_per_s",
+    ValueType.BYTE_RATE,
+    ...,
+    "Carry at most this many bytes a second, such as 1MB or 500kB. Units are powers of 1024.",
+    "Bytes a second",
+    "1MB",
+)
+PERCENT = Parameter(
+    "percent", "percent", ValueType.NUMBER, ..., "Lose this percentage of the packets, such as 5.", "Percent", "5"
 )
 WITH_CLIENTS = Parameter(
     "with_clients",

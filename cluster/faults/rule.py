@@ -15,6 +15,7 @@ from tenfold.cluster.faults.durations import format_seconds
 from tenfold.cluster.faults.kinds import ENDPOINT_KINDS, Direction, Kind
 from tenfold.cluster.faults.parameters import Nodes, split_nodes
 from tenfold.cluster.faults.targets import PROTOCOL_ALIASES, TARGETS, check_target, select_behaviours
+from tenfold.cluster.formats.sizes import format_bytes
 from tenfold.proto.gen import fault_pb2
 
 DEFAULT_DURATION_S = 300.0
@@ -24,6 +25,10 @@ BLOCKING_S_MAX = 120.0
 SKEW_MAX_S = 3650 * 86_400.0
 CLOCK_RATE_MIN = 0.1
 CLOCK_RATE_MAX = 10.0
+BYTES_PER_S_MIN = 2**10
+BYTES_PER_S_MAX = 2**40
+PERCENT_MIN = 0.001
+PERCENT_MAX = 99
 INTEGER_MAX = 2**63 - 1
 TEXT_LENGTH_MAX = 1024
 POSITIONS_MAX = 1000
@@ -39,7 +44,7 @@ class Rule:
     nodes: tuple[str, ...] = ()
     """The affected nodes. For an endpoint fault, empty means all."""
     peers: tuple[str, ...] = ()
-    """The other side of a partition or of latency. Empty means every node that is not in `nodes`."""
+    """The other side of a fault of the network. Empty means every node that is not in `nodes`."""
     direction: Direction = Direction.BOTH
     protocol: str = ""
     op: str = ""
@@ -82,6 +87,10 @@ class Rule:
     """For this long after a slow-disk rule is added, a sync blocks the event loop. Removal cannot shorten that."""
     with_clients: bool = False
     """Whether a partition also applies to the clients that declare a zone, as if they were nodes of that zone."""
+    bytes_per_s: int = 0
+    """The bandwidth of each link, in each direction."""
+    percent: float = 0.0
+    """The percentage of packets that are lost."""
 
     @classmethod
     def from_arguments(cls, kind: Kind, target: Nodes, arguments: Mapping[str, object]) -> Rule:
@@ -103,6 +112,7 @@ class Rule:
         object.__setattr__(self, "protocol", PROTOCOL_ALIASES.get(str(self.protocol), self.protocol))
         self._check_unused_fields()
         self._check_times()
+        self._check_link_quality()
         if not ID_PATTERN.fullmatch(self.id):
             raise invalid("id", f"{self.id!r} must be at most 64 letters, digits, dots, dashes and underscores")
         if not isinstance(self.with_clients, bool):
@@ -146,6 +156,16 @@ class Rule:
                 raise invalid("by", f"{self.amount_s:g} s, must be above 0 and at most one hour")
             if not 0 <= self.jitter_s <= self.amount_s:
                 raise invalid("jitter", f"{self.jitter_s:g} s, must be 0 to the delay of {self.amount_s:g} s")
+
+    def _check_link_quality(self) -> None:
+        """Raise InvalidArgument if the limit of the bandwidth or the percentage of lost packets is out of range."""
+        limit, percent = self.bytes_per_s, self.percent
+        if self.kind is Kind.BANDWIDTH and not (type(limit) is int and BYTES_PER_S_MIN <= limit <= BYTES_PER_S_MAX):
+            allowed = f"{format_bytes(BYTES_PER_S_MIN)} to {format_bytes(BYTES_PER_S_MAX)}"
+            raise invalid("limit", f"{limit!r} bytes a second, must be {allowed}, as in 1MB")
+        if self.kind is Kind.LOSS and not (type(percent) in (int, float) and PERCENT_MIN <= percent <= PERCENT_MAX):
+            allowed = f"a number from {PERCENT_MIN} to {PERCENT_MAX}"
+            raise invalid("percent", f"{percent!r}, must be {allowed}; to lose all packets, use partition")
 
     def _check_request_filter(self) -> None:
         """Raise InvalidArgument unless the fields that select an endpoint fault's requests are valid together."""
@@ -251,6 +271,8 @@ class Rule:
             f"mode {self.mode}": bool(self.mode),
             f"{amount_name} {format_seconds(self.amount_s)}": self.amount_s != 0,
             f"jitter {format_seconds(self.jitter_s)}": self.jitter_s != 0,
+            f"limit {format_bytes(self.bytes_per_s)}/s": self.bytes_per_s != 0,
+            f"{self.percent:g}% of packets": self.percent != 0,
             f"blocking for {format_seconds(self.blocking_s)}": self.blocking_s != 0,
             f"clock rate {self.clock_rate:g}": self.clock_rate != 1,
             f"rate {self.rate:g}": self.rate != 1,

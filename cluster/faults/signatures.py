@@ -34,6 +34,14 @@ class LatencyMethod[Handle_co](Protocol):
     def __call__(self, *nodes: Nodes, by: Duration, jitter: Duration = ..., **options: Unpack[Link]) -> Handle_co: ...
 
 
+class BandwidthMethod[Handle_co](Protocol):
+    def __call__(self, *nodes: Nodes, limit: int | str, **options: Unpack[Link]) -> Handle_co: ...
+
+
+class LossMethod[Handle_co](Protocol):
+    def __call__(self, *nodes: Nodes, percent: float, **options: Unpack[Link]) -> Handle_co: ...
+
+
 class SlowDiskMethod[Handle_co](Protocol):
     def __call__(
         self, *nodes: Nodes, by: Duration, jitter: Duration = ..., **options: Unpack[Lifetime]
@@ -79,6 +87,8 @@ class FaultMethods[Handle_co]:
 
     partition: PartitionMethod[Handle_co]
     latency: LatencyMethod[Handle_co]
+    bandwidth: BandwidthMethod[Handle_co]
+    loss: LossMethod[Handle_co]
     slow_disk: SlowDiskMethod[Handle_co]
     disk_full: DiskFullMethod[Handle_co]
     clock: ClockMethod[Handle_co]

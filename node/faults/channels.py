@@ -1,6 +1,6 @@
 """RPC channels and streams that follow the network rules. They carry Raft, snapshots, chunks and the in-process client.
 
-A *rule* is an injected network partition or latency. A `Path` is one direction between two nodes, a `Route` is both
+A *rule* is an injected fault of the network. A `Path` is one direction between two nodes, a `Route` is both
 directions, and a `DelayLine` holds the messages in flight on a path (see network.py). `Channel`, `Stream` and `Dial`,
 the function that opens a channel, are the RPC interfaces of cluster/ports.py.
 
@@ -16,6 +16,7 @@ from typing import Any
 from weakref import WeakSet
 
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.faults.shaper import WINDOW_BYTES
 from tenfold.cluster.ports import Channel, ChannelBroken, Dial, Stream
 from tenfold.node.faults.network import CONNECT_TIMEOUT_S, DelayLine, Network, Path, Route
 
@@ -24,8 +25,6 @@ STALL_LIMIT_S = 2.4
 
 This is about the time that a client's keepalive needs to detect a dead connection.
 """
-WINDOW_BYTES = 4 * 1024 * 1024
-"""How much a stream may have in flight in one direction before its sender waits, like a TCP window."""
 
 
 def faulty_dial(network: Network, dial: Dial) -> Dial:
@@ -63,7 +62,7 @@ class FaultyChannel:
         if not self._network.has_rules:
             return await self._call_and_delay_reply(service, method, request, timeout_s, deadline)
         async with asyncio.timeout(timeout_s):
-            await self._delay_request()
+            await self._delay_request(request)
             return await self._call_and_delay_reply(service, method, request, timeout_s, deadline)
 
     async def _call_and_delay_reply(
@@ -76,24 +75,24 @@ class FaultyChannel:
         try:
             reply = await self._channel.call(service, method, request, timeout_s=timeout_s)
         except TenfoldError:
-            await self._delay_reply(deadline)
+            await self._delay_reply(None, deadline)
             raise
         if self._network.has_rules:
-            await self._delay_reply(deadline)
+            await self._delay_reply(reply, deadline)
         return reply
 
-    async def _delay_request(self) -> None:
+    async def _delay_request(self, request: Any) -> None:
         """Wait while a request crosses the outbound path. Raises ChannelBroken if a partition holds it for too long."""
-        if not await _cross(self._current_route().outbound, CONNECT_TIMEOUT_S):
+        if not await _cross(self._current_route().outbound, request, CONNECT_TIMEOUT_S):
             raise _no_response(sent=False)
 
-    async def _delay_reply(self, deadline: float) -> None:
-        """Wait while a reply crosses the inbound path.
+    async def _delay_reply(self, reply: Any, deadline: float) -> None:
+        """Wait while a reply, or None for an error, crosses the inbound path.
 
         Raises ChannelBroken if a partition holds it for too long, and TimeoutError at `deadline`.
         """
         async with asyncio.timeout(deadline - time.monotonic()):
-            if not await _cross(self._current_route().inbound, STALL_LIMIT_S):
+            if not await _cross(self._current_route().inbound, reply, STALL_LIMIT_S):
                 raise _no_response(sent=True)
 
     async def replies(self, service: str, method: str, request: Any) -> AsyncGenerator[Any]:
@@ -104,7 +103,7 @@ class FaultyChannel:
         """
         if self._network.has_rules:
             await _connect(self._current_route())
-            await self._delay_request()
+            await self._delay_request(request)
         async with aclosing(self._channel.replies(service, method, request)) as replies:
             read_reply = partial(anext, replies, None)
             item = await _read_item(read_reply)
@@ -146,13 +145,13 @@ async def _connect(route: Route) -> None:
         raise _no_response(sent=False) from None
 
 
-async def _cross(path: Path, stall_limit_s: float) -> bool:
+async def _cross(path: Path, message: Any, stall_limit_s: float) -> bool:
     """Wait while one message crosses a path. Return False if a partition holds it for `stall_limit_s`."""
     if not path.is_faulty:
         return True
     outcome = asyncio.Queue[bool]()  # gets True when the message arrives, or False when it has stalled
     line = DelayLine(path, stall_limit_s, partial(outcome.put_nowait, False), wakes_task=True)
-    line.send(partial(outcome.put_nowait, True))
+    line.send(partial(outcome.put_nowait, True), _size_of(message))
     try:
         return await outcome.get()
     finally:
@@ -192,8 +191,9 @@ class _Transit:
         """Send a message, and wait while the window is full. Raises ChannelBroken after `close`."""
         if self._is_closed:
             raise _no_response(sent=True)
-        self._bytes += _size_of(message)
-        self._line.send(partial(self._arrived.put_nowait, message))
+        size_bytes = _size_of(message)
+        self._bytes += size_bytes
+        self._line.send(partial(self._arrived.put_nowait, message), size_bytes)
         while self._bytes > WINDOW_BYTES and not self._is_closed:
             self._has_space.clear()
             await self._has_space.wait()

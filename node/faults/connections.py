@@ -1,4 +1,4 @@
-"""Applies injected network partitions and latency, the network *rules*, to plain TCP connections between nodes.
+"""Applies the injected faults of the network, its *rules*, to plain TCP connections between nodes.
 
 Such connections carry forwarded Redis commands, Postgres traffic, and the requests of one node's HTTP cache to another.
 A `Route` has the rules for both directions to a peer, and a `DelayLine` holds the data in flight in one direction (see
@@ -10,10 +10,8 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Any, cast
 
+from tenfold.cluster.faults.shaper import WINDOW_BYTES
 from tenfold.node.faults.network import DelayLine, Route
-
-WINDOW_BYTES = 4 * 1024 * 1024
-"""How much a connection may have in flight in one direction before its sender is paused, like a TCP window."""
 
 
 def with_network_faults(route: Route, protocol: asyncio.Protocol) -> asyncio.Protocol:
@@ -56,7 +54,7 @@ class FaultyConnection(asyncio.Protocol):
             self._protocol.data_received(data)
             return
         self._inbound_bytes += len(data)
-        self._inbound.send(partial(self._deliver_inbound, data))
+        self._inbound.send(partial(self._deliver_inbound, data), len(data))
         self._update_reading()
 
     def _deliver_inbound(self, data: bytes) -> None:
@@ -96,7 +94,7 @@ class FaultyConnection(asyncio.Protocol):
             self._write_if_open(data)
             return
         self._outbound_bytes += len(data)
-        self._outbound.send(partial(self._deliver_outbound, bytes(data)))
+        self._outbound.send(partial(self._deliver_outbound, bytes(data)), len(data))
         self._update_writing()
 
     def writelines(self, pieces: Iterable[bytes]) -> None:

@@ -1,4 +1,4 @@
-"""Injects network partitions and latency between this node and its peers.
+"""Injects partitions, latency, limited bandwidth and packet loss between this node and its peers.
 
 A *rule* in the node's fault table describes one such fault, and each message that it affects counts as a *hit*.
 The declared distance between two zones delays messages in the same way, but is no rule, so healing leaves it.
@@ -11,26 +11,31 @@ partition ends before the connection is given up.
 """
 
 import asyncio
+import random
 import time
 from collections import deque
 from collections.abc import Callable, Mapping
+from functools import partial
 
-from tenfold.cluster.faults.kinds import Kind
+from tenfold.cluster.faults.kinds import NETWORK_KINDS, Kind
 from tenfold.cluster.faults.rule import Rule
+from tenfold.cluster.faults.shaper import TIMER_ERROR_S, Flow, Shaper
 from tenfold.node.faults.table import FaultTable
 
 CONNECT_TIMEOUT_S = 0.4
 """How long an attempt to connect waits for a partition to end."""
-TIMER_ERROR_S = 0.0005
-"""A message that is due within this time is delivered at once.
-
-The event loop rounds timers up to milliseconds. With this margin, messages are early as often as they are late, so the
-mean delay stays exact.
-"""
 HEAD_START_MAX_S = 0.005
 """The most by which a message is released early to make up for a busy event loop."""
 HEAD_START_GAIN = 0.125
 """The share of one message's lateness that is added to the head start."""
+
+
+def _call_later(after_s: float, callback: Callable[[], None]) -> asyncio.TimerHandle:
+    return asyncio.get_running_loop().call_later(after_s, callback)
+
+
+def _network_rules(table: FaultTable) -> list[Rule]:
+    return [rule for kind in NETWORK_KINDS for rule in table.rules(kind)]
 
 
 class Path:
@@ -43,7 +48,7 @@ class Path:
     `head_start_s` before they are due. Each arrival corrects that time, so that the mean delay stays exact under load.
 
     `blocking` are the rules that hold messages, and `delaying` those that add latency. `waiting_lines` are the delay
-    lines that have messages in flight on this path.
+    lines that have messages in flight on this path. `shaper` applies the rules on bandwidth and loss.
     """
 
     def __init__(self, table: FaultTable, source: str, destination: str, *, follows_disk: bool) -> None:
@@ -58,6 +63,7 @@ class Path:
         self.waiting_lines: set[DelayLine] = set()
         self.head_start_s = 0.0
         self.distance_s = 0.0  # half the declared round trip
+        self.shaper = Shaper(source, destination, now=time.monotonic, call_later=_call_later, draw=random.random)
         self.update()
 
     def update(self) -> None:
@@ -65,7 +71,8 @@ class Path:
         self.blocking = self._link_rules(Kind.PARTITION) + self._disk_rules(Kind.DISK_FULL)
         self.delaying = self._link_rules(Kind.LATENCY) + self._disk_rules(Kind.SLOW_DISK)
         self.has_delay = bool(self.delaying or self.distance_s)
-        self.is_faulty = bool(self.blocking) or self.has_delay
+        self.shaper.update(_network_rules(self._table), 2 * self.distance_s)
+        self.is_faulty = bool(self.blocking or self.shaper.rules) or self.has_delay
         self.head_start_s = 0.0
         for line in self.waiting_lines:
             asyncio.get_running_loop().call_soon(line.deliver_due)
@@ -82,7 +89,7 @@ class Path:
 
     def draw_delay_s(self) -> float:
         """Count a hit of each rule, and return the delay of one message."""
-        for rule in (*self.blocking, *self.delaying):
+        for rule in (*self.blocking, *self.delaying, *self.shaper.rules):
             self._table.count_hit(rule)
         return self.distance_s + sum(rule.delay_s() for rule in self.delaying)
 
@@ -111,6 +118,7 @@ class DelayLine:
         self._wakes_task = wakes_task
         self._stall_limit_s = stall_limit_s
         self._on_stalled = on_stalled
+        self._flow = Flow()  # the messages that have not yet passed the path's shaper
         self._in_flight = deque[tuple[float, Callable[[], object]]]()  # each message with the time at which it is due
         self._timer: asyncio.TimerHandle | None = None
         self._last_due_at = 0.0
@@ -118,10 +126,16 @@ class DelayLine:
     @property
     def is_clear(self) -> bool:
         """Whether a message may skip the line, because no rule applies and it would overtake nothing."""
-        return not (self._path.is_faulty or self._in_flight)
+        return not (self._path.is_faulty or self._in_flight or self._flow)
 
-    def send(self, deliver: Callable[[], object]) -> None:
+    def send(self, deliver: Callable[[], object], size_bytes: int = 0) -> None:
         """Call `deliver` when the message arrives, which may be at once."""
+        if self._path.shaper.rules or self._flow:
+            self._path.shaper.send(self._flow, size_bytes, partial(self._delay, deliver))
+        else:
+            self._delay(deliver)
+
+    def _delay(self, deliver: Callable[[], object]) -> None:
         self._in_flight.append((time.monotonic() + self._path.draw_delay_s(), deliver))
         if len(self._in_flight) == 1:  # Otherwise it follows the earlier messages when they are delivered.
             self._path.waiting_lines.add(self)
@@ -154,7 +168,7 @@ class DelayLine:
             self._in_flight.popleft()
             deliver()
             self._report_arrival(due_at)
-        self.clear()  # The line is empty, so this only cancels the timer and unregisters the line from its path.
+        self._stop_waiting()
 
     def _report_arrival(self, due_at: float) -> None:
         """Let the path measure how late a delivered message reaches its receiver, if only latency has delayed it."""
@@ -170,7 +184,7 @@ class DelayLine:
     def _set_timer(self, after_s: float, callback: Callable[[], None]) -> None:
         """Replace the timer by one that calls `callback` in `after_s` seconds."""
         self._cancel_timer()
-        self._timer = asyncio.get_running_loop().call_later(after_s, callback)
+        self._timer = _call_later(after_s, callback)
 
     def _cancel_timer(self) -> None:
         if self._timer is not None:
@@ -179,7 +193,11 @@ class DelayLine:
 
     def clear(self) -> None:
         """Drop the messages in flight."""
+        self._path.shaper.drop(self._flow)
         self._in_flight.clear()
+        self._stop_waiting()
+
+    def _stop_waiting(self) -> None:
         self._path.waiting_lines.discard(self)
         self._cancel_timer()
 
@@ -226,7 +244,7 @@ class Network:
 
     def __init__(self, table: FaultTable) -> None:
         self.has_rules = False
-        """Whether any partition, latency rule or distance exists. Hot paths test this before anything else."""
+        """Whether any rule of the network or any distance exists. Hot paths test this before anything else."""
         self.node_at: Callable[[str], str] = lambda address: ""
         """Returns the node that has an RPC address, or "" if none is known. The node replaces this default."""
         self._table = table
@@ -243,8 +261,11 @@ class Network:
         peer = peer or self._table.node
         key = (peer, follows_disk)
         if key not in self._routes:
-            self._routes[key] = Route(self._table, peer, follows_disk=follows_disk)
-            self._routes[key].update(self._round_trips.get(peer, 0.0))
+            route = self._routes[key] = Route(self._table, peer, follows_disk=follows_disk)
+            if follows_disk:  # Both routes share the bandwidth.
+                plain = self.route(peer)
+                route.outbound.shaper, route.inbound.shaper = plain.outbound.shaper, plain.inbound.shaper
+            route.update(self._round_trips.get(peer, 0.0))
         return self._routes[key]
 
     def set_round_trips(self, round_trips: Mapping[str, float]) -> None:
@@ -255,7 +276,7 @@ class Network:
 
     def _on_rules_changed(self) -> None:
         """Recompute `has_rules`, and update every path."""
-        self.has_rules = bool(self._table.rules(Kind.PARTITION) or self._table.rules(Kind.LATENCY) or self._round_trips)
+        self.has_rules = bool(_network_rules(self._table) or self._round_trips)
         for (peer, _), route in self._routes.items():
             route.update(self._round_trips.get(peer, 0.0))
 

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dtenfold/proto/gen/fault.proto\x12\ntenfold.v1\"\xbb\x03\n\tFaultRule\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0c\n\x04kind\x18\x02 \x01(\t\x12\r\n\x05nodes\x18\x03 \x03(\t\x12\r\n\x05peers\x18\x04 \x03(\t\x12\x11\n\tdirection\x18\x05 \x01(\t\x12\x10\n\x08protocol\x18\x06 \x01(\t\x12\n\n\x02op\x18\x07 \x01(\t\x12\x10\n\x08resource\x18\x08 \x01(\t\x12\x10\n\x08\x61mount_s\x18\t \x01(\x01\x12\x10\n\x08jitter_s\x18\n \x01(\x01\x12\x12\n\nclock_rate\x18\x0b \x01(\x01\x12\x0c\n\x04rate\x18\x0c \x01(\x01\x12\x12\n\x05\x66irst\x18\r \x01(\x04H\x00\x88\x01\x01\x12\x0c\n\x04skip\x18\x0e \x01(\x04\x12\x11\n\x04seed\x18\x0f \x01(\x12H\x01\x88\x01\x01\x12\x13\n\x0bwrites_only\x18\x10 \x01(\x08\x12\x12\n\nduration_s\x18\x11 \x01(\x01\x12\x11\n\tpositions\x18\x12 \x03(\x04\x12\x0c\n\x04\x63ode\x18\x13 \x01(\t\x12\x0f\n\x07\x61pplied\x18\x14 \x01(\x08\x12\x0c\n\x04mode\x18\x15 \x01(\t\x12\x12\n\nis_illegal\x18\x16 \x01(\x08\x12\x12\n\nblocking_s\x18\x17 \x01(\x01\x12\x14\n\x0cwith_clients\x18\x18 \x01(\x08\x42\x08\n\x06_firstB\x07\n\x05_seed\"\xcf\x02\n\nFaultEntry\x12#\n\x04rule\x18\x01 \x01(\x0b\x32\x15.tenfold.v1.FaultRule\x12\x14\n\x0c\x65xpires_in_s\x18\x02 \x01(\x01\x12\x0f\n\x07matched\x18\x03 \x01(\x04\x12\x0f\n\x07granted\x18\x04 \x01(\x04\x12.\n\x04hits\x18\x05 \x03(\x0b\x32 .tenfold.v1.FaultEntry.HitsEntry\x12L\n\x14matched_by_operation\x18\x06 \x03(\x0b\x32..tenfold.v1.FaultEntry.MatchedByOperationEntry\x1a+\n\tHitsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x1a\x39\n\x17MatchedByOperationEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"\xce\x01\n\nFaultState\x12\x12\n\ncluster_id\x18\x01 \x01(\x0c\x12\x0c\n\x04node\x18\x02 \x01(\t\x12\'\n\x07\x65ntries\x18\x03 \x03(\x0b\x32\x16.tenfold.v1.FaultEntry\x12\x34\n\x07removed\x18\x04 \x03(\x0b\x32#.tenfold.v1.FaultState.RemovedEntry\x12\x0f\n\x07members\x18\x05 \x03(\t\x1a.\n\x0cRemovedEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x01:\x02\x38\x01\"\x9c\x01\n\x08\x46\x61ultHit\x12\x0c\n\x04time\x18\x01 \x01(\x01\x12\x0c\n\x04rule\x18\x02 \x01(\t\x12\x0c\n\x04kind\x18\x03 \x01(\t\x12\x0c\n\x04node\x18\x04 \x01(\t\x12\x10\n\x08protocol\x18\x05 \x01(\t\x12\x11\n\toperation\x18\x06 \x01(\t\x12\x10\n\x08resource\x18\x07 \x01(\t\x12\x0f\n\x07request\x18\x08 \x01(\t\x12\x10\n\x08position\x18\t \x01(\x04\"\x13\n\x11ListFaultsRequest\"\"\n\x13RemoveFaultsRequest\x12\x0b\n\x03ids\x18\x01 \x03(\t\"\x12\n\x10\x46\x61ultHitsRequest\"4\n\x0e\x46\x61ultHitsReply\x12\"\n\x04hits\x18\x01 \x03(\x0b\x32\x14.tenfold.v1.FaultHit\"a\n\x11\x46\x61ultClaimRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\x0c\x12%\n\x05\x65ntry\x18\x02 \x01(\x0b\x32\x16.tenfold.v1.FaultEntry\x12\x11\n\toperation\x18\x03 \x01(\t\"J\n\x0f\x46\x61ultClaimReply\x12\x10\n\x08position\x18\x01 \x01(\x04\x12%\n\x05\x65ntry\x18\x02 \x01(\x0b\x32\x16.tenfold.v1.FaultEntry\"\x19\n\x08\x43puShare\x12\r\n\x05share\x18\x01 \x01(\x01\"\x1e\n\x0bKillRequest\x12\x0f\n\x07\x64ry_run\x18\x01 \x01(\x08\"\x0b\n\tKillReply2\x82\x03\n\x05\x46\x61ult\x12\x34\n\x03\x41\x64\x64\x12\x15.tenfold.v1.FaultRule\x1a\x16.tenfold.v1.FaultState\x12\x41\n\x06Remove\x12\x1f.tenfold.v1.RemoveFaultsRequest\x1a\x16.tenfold.v1.FaultState\x12=\n\x04List\x12\x1d.tenfold.v1.ListFaultsRequest\x1a\x16.tenfold.v1.FaultState\x12@\n\x04Hits\x12\x1c.tenfold.v1.FaultHitsRequest\x1a\x1a.tenfold.v1.FaultHitsReply\x12:\n\x08\x45xchange\x12\x16.tenfold.v1.FaultState\x1a\x16.tenfold.v1.FaultState\x12\x43\n\x05\x43laim\x12\x1d.tenfold.v1.FaultClaimRequest\x1a\x1b.tenfold.v1.FaultClaimReply2:\n\x03\x43pu\x12\x33\n\x05Limit\x12\x14.tenfold.v1.CpuShare\x1a\x14.tenfold.v1.CpuShare2A\n\x07Process\x12\x36\n\x04Kill\x12\x17.tenfold.v1.KillRequest\x1a\x15.tenfold.v1.KillReplyb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dtenfold/proto/gen/fault.proto\x12\ntenfold.v1\"\xe1\x03\n\tFaultRule\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0c\n\x04kind\x18\x02 \x01(\t\x12\r\n\x05nodes\x18\x03 \x03(\t\x12\r\n\x05peers\x18\x04 \x03(\t\x12\x11\n\tdirection\x18\x05 \x01(\t\x12\x10\n\x08protocol\x18\x06 \x01(\t\x12\n\n\x02op\x18\x07 \x01(\t\x12\x10\n\x08resource\x18\x08 \x01(\t\x12\x10\n\x08\x61mount_s\x18\t \x01(\x01\x12\x10\n\x08jitter_s\x18\n \x01(\x01\x12\x12\n\nclock_rate\x18\x0b \x01(\x01\x12\x0c\n\x04rate\x18\x0c \x01(\x01\x12\x12\n\x05\x66irst\x18\r \x01(\x04H\x00\x88\x01\x01\x12\x0c\n\x04skip\x18\x0e \x01(\x04\x12\x11\n\x04seed\x18\x0f \x01(\x12H\x01\x88\x01\x01\x12\x13\n\x0bwrites_only\x18\x10 \x01(\x08\x12\x12\n\nduration_s\x18\x11 \x01(\x01\x12\x11\n\tpositions\x18\x12 \x03(\x04\x12\x0c\n\x04\x63ode\x18\x13 \x01(\t\x12\x0f\n\x07\x61pplied\x18\x14 \x01(\x08\x12\x0c\n\x04mode\x18\x15 \x01(\t\x12\x12\n\nis_illegal\x18\x16 \x01(\x08\x12\x12\n\nblocking_s\x18\x17 \x01(\x01\x12\x14\n\x0cwith_clients\x18\x18 \x01(\x08\x12\x13\n\x0b\x62ytes_per_s\x18\x19 \x01(\x04\x12\x0f\n\x07percent\x18\x1a \x01(\x01\x42\x08\n\x06_firstB\x07\n\x05_seed\"\xcf\x02\n\nFaultEntry\x12#\n\x04rule\x18\x01 \x01(\x0b\x32\x15.tenfold.v1.FaultRule\x12\x14\n\x0c\x65xpires_in_s\x18\x02 \x01(\x01\x12\x0f\n\x07matched\x18\x03 \x01(\x04\x12\x0f\n\x07granted\x18\x04 \x01(\x04\x12.\n\x04hits\x18\x05 \x03(\x0b\x32 .tenfold.v1.FaultEntry.HitsEntry\x12L\n\x14matched_by_operation\x18\x06 \x03(\x0b\x32..tenfold.v1.FaultEntry.MatchedByOperationEntry\x1a+\n\tHitsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x1a\x39\n\x17MatchedByOperationEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"\xce\x01\n\nFaultState\x12\x12\n\ncluster_id\x18\x01 \x01(\x0c\x12\x0c\n\x04node\x18\x02 \x01(\t\x12\'\n\x07\x65ntries\x18\x03 \x03(\x0b\x32\x16.tenfold.v1.FaultEntry\x12\x34\n\x07removed\x18\x04 \x03(\x0b\x32#.tenfold.v1.FaultState.RemovedEntry\x12\x0f\n\x07members\x18\x05 \x03(\t\x1a.\n\x0cRemovedEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x01:\x02\x38\x01\"\x9c\x01\n\x08\x46\x61ultHit\x12\x0c\n\x04time\x18\x01 \x01(\x01\x12\x0c\n\x04rule\x18\x02 \x01(\t\x12\x0c\n\x04kind\x18\x03 \x01(\t\x12\x0c\n\x04node\x18\x04 \x01(\t\x12\x10\n\x08protocol\x18\x05 \x01(\t\x12\x11\n\toperation\x18\x06 \x01(\t\x12\x10\n\x08resource\x18\x07 \x01(\t\x12\x0f\n\x07request\x18\x08 \x01(\t\x12\x10\n\x08position\x18\t \x01(\x04\"\x13\n\x11ListFaultsRequest\"\"\n\x13RemoveFaultsRequest\x12\x0b\n\x03ids\x18\x01 \x03(\t\"\x12\n\x10\x46\x61ultHitsRequest\"4\n\x0e\x46\x61ultHitsReply\x12\"\n\x04hits\x18\x01 \x03(\x0b\x32\x14.tenfold.v1.FaultHit\"a\n\x11\x46\x61ultClaimRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\x0c\x12%\n\x05\x65ntry\x18\x02 \x01(\x0b\x32\x16.tenfold.v1.FaultEntry\x12\x11\n\toperation\x18\x03 \x01(\t\"J\n\x0f\x46\x61ultClaimReply\x12\x10\n\x08position\x18\x01 \x01(\x04\x12%\n\x05\x65ntry\x18\x02 \x01(\x0b\x32\x16.tenfold.v1.FaultEntry\"\x19\n\x08\x43puShare\x12\r\n\x05share\x18\x01 \x01(\x01\"\x1e\n\x0bKillRequest\x12\x0f\n\x07\x64ry_run\x18\x01 \x01(\x08\"\x0b\n\tKillReply2\x82\x03\n\x05\x46\x61ult\x12\x34\n\x03\x41\x64\x64\x12\x15.tenfold.v1.FaultRule\x1a\x16.tenfold.v1.FaultState\x12\x41\n\x06Remove\x12\x1f.tenfold.v1.RemoveFaultsRequest\x1a\x16.tenfold.v1.FaultState\x12=\n\x04List\x12\x1d.tenfold.v1.ListFaultsRequest\x1a\x16.tenfold.v1.FaultState\x12@\n\x04Hits\x12\x1c.tenfold.v1.FaultHitsRequest\x1a\x1a.tenfold.v1.FaultHitsReply\x12:\n\x08\x45xchange\x12\x16.tenfold.v1.FaultState\x1a\x16.tenfold.v1.FaultState\x12\x43\n\x05\x43laim\x12\x1d.tenfold.v1.FaultClaimRequest\x1a\x1b.tenfold.v1.FaultClaimReply2:\n\x03\x43pu\x12\x33\n\x05Limit\x12\x14.tenfold.v1.CpuShare\x1a\x14.tenfold.v1.CpuShare2A\n\x07Process\x12\x36\n\x04Kill\x12\x17.tenfold.v1.KillRequest\x1a\x15.tenfold.v1.KillReplyb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -38,41 +38,41 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_FAULTSTATE_REMOVEDENTRY']._loaded_options = None
   _globals['_FAULTSTATE_REMOVEDENTRY']._serialized_options = b'8\001'
   _globals['_FAULTRULE']._serialized_start=46
-  _globals['_FAULTRULE']._serialized_end=489
-  _globals['_FAULTENTRY']._serialized_start=492
-  _globals['_FAULTENTRY']._serialized_end=827
-  _globals['_FAULTENTRY_HITSENTRY']._serialized_start=725
-  _globals['_FAULTENTRY_HITSENTRY']._serialized_end=768
-  _globals['_FAULTENTRY_MATCHEDBYOPERATIONENTRY']._serialized_start=770
-  _globals['_FAULTENTRY_MATCHEDBYOPERATIONENTRY']._serialized_end=827
-  _globals['_FAULTSTATE']._serialized_start=830
-  _globals['_FAULTSTATE']._serialized_end=1036
-  _globals['_FAULTSTATE_REMOVEDENTRY']._serialized_start=990
-  _globals['_FAULTSTATE_REMOVEDENTRY']._serialized_end=1036
-  _globals['_FAULTHIT']._serialized_start=1039
-  _globals['_FAULTHIT']._serialized_end=1195
-  _globals['_LISTFAULTSREQUEST']._serialized_start=1197
-  _globals['_LISTFAULTSREQUEST']._serialized_end=1216
-  _globals['_REMOVEFAULTSREQUEST']._serialized_start=1218
-  _globals['_REMOVEFAULTSREQUEST']._serialized_end=1252
-  _globals['_FAULTHITSREQUEST']._serialized_start=1254
-  _globals['_FAULTHITSREQUEST']._serialized_end=1272
-  _globals['_FAULTHITSREPLY']._serialized_start=1274
-  _globals['_FAULTHITSREPLY']._serialized_end=1326
-  _globals['_FAULTCLAIMREQUEST']._serialized_start=1328
-  _globals['_FAULTCLAIMREQUEST']._serialized_end=1425
-  _globals['_FAULTCLAIMREPLY']._serialized_start=1427
-  _globals['_FAULTCLAIMREPLY']._serialized_end=1501
-  _globals['_CPUSHARE']._serialized_start=1503
-  _globals['_CPUSHARE']._serialized_end=1528
-  _globals['_KILLREQUEST']._serialized_start=1530
-  _globals['_KILLREQUEST']._serialized_end=1560
-  _globals['_KILLREPLY']._serialized_start=1562
-  _globals['_KILLREPLY']._serialized_end=1573
-  _globals['_FAULT']._serialized_start=1576
-  _globals['_FAULT']._serialized_end=1962
-  _globals['_CPU']._serialized_start=1964
-  _globals['_CPU']._serialized_end=2022
-  _globals['_PROCESS']._serialized_start=2024
-  _globals['_PROCESS']._serialized_end=2089
+  _globals['_FAULTRULE']._serialized_end=527
+  _globals['_FAULTENTRY']._serialized_start=530
+  _globals['_FAULTENTRY']._serialized_end=865
+  _globals['_FAULTENTRY_HITSENTRY']._serialized_start=763
+  _globals['_FAULTENTRY_HITSENTRY']._serialized_end=806
+  _globals['_FAULTENTRY_MATCHEDBYOPERATIONENTRY']._serialized_start=808
+  _globals['_FAULTENTRY_MATCHEDBYOPERATIONENTRY']._serialized_end=865
+  _globals['_FAULTSTATE']._serialized_start=868
+  _globals['_FAULTSTATE']._serialized_end=1074
+  _globals['_FAULTSTATE_REMOVEDENTRY']._serialized_start=1028
+  _globals['_FAULTSTATE_REMOVEDENTRY']._serialized_end=1074
+  _globals['_FAULTHIT']._serialized_start=1077
+  _globals['_FAULTHIT']._serialized_end=1233
+  _globals['_LISTFAULTSREQUEST']._serialized_start=1235
+  _globals['_LISTFAULTSREQUEST']._serialized_end=1254
+  _globals['_REMOVEFAULTSREQUEST']._serialized_start=1256
+  _globals['_REMOVEFAULTSREQUEST']._serialized_end=1290
+  _globals['_FAULTHITSREQUEST']._serialized_start=1292
+  _globals['_FAULTHITSREQUEST']._serialized_end=1310
+  _globals['_FAULTHITSREPLY']._serialized_start=1312
+  _globals['_FAULTHITSREPLY']._serialized_end=1364
+  _globals['_FAULTCLAIMREQUEST']._serialized_start=1366
+  _globals['_FAULTCLAIMREQUEST']._serialized_end=1463
+  _globals['_FAULTCLAIMREPLY']._serialized_start=1465
+  _globals['_FAULTCLAIMREPLY']._serialized_end=1539
+  _globals['_CPUSHARE']._serialized_start=1541
+  _globals['_CPUSHARE']._serialized_end=1566
+  _globals['_KILLREQUEST']._serialized_start=1568
+  _globals['_KILLREQUEST']._serialized_end=1598
+  _globals['_KILLREPLY']._serialized_start=1600
+  _globals['_KILLREPLY']._serialized_end=1611
+  _globals['_FAULT']._serialized_start=1614
+  _globals['_FAULT']._serialized_end=2000
+  _globals['_CPU']._serialized_start=2002
+  _globals['_CPU']._serialized_end=2060
+  _globals['_PROCESS']._serialized_start=2062
+  _globals['_PROCESS']._serialized_end=2127
 # @@protoc_insertion_point(module_scope)

@@ -48,6 +48,8 @@ class FaultRule(_message.Message):
     IS_ILLEGAL_FIELD_NUMBER: _builtins.int
     BLOCKING_S_FIELD_NUMBER: _builtins.int
     WITH_CLIENTS_FIELD_NUMBER: _builtins.int
+    BYTES_PER_S_FIELD_NUMBER: _builtins.int
+    PERCENT_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     kind: _builtins.str
     direction: _builtins.str
@@ -69,6 +71,8 @@ class FaultRule(_message.Message):
     is_illegal: _builtins.bool
     blocking_s: _builtins.float
     with_clients: _builtins.bool
+    bytes_per_s: _builtins.int
+    percent: _builtins.float
     @_builtins.property
     def nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -102,10 +106,12 @@ class FaultRule(_message.Message):
         is_illegal: _builtins.bool = ...,
         blocking_s: _builtins.float = ...,
         with_clients: _builtins.bool = ...,
+        bytes_per_s: _builtins.int = ...,
+        percent: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_first", b"_first", "_seed", b"_seed", "first", b"first", "seed", b"seed"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_first", b"_first", "_seed", b"_seed", "amount_s", b"amount_s", "applied", b"applied", "blocking_s", b"blocking_s", "clock_rate", b"clock_rate", "code", b"code", "direction", b"direction", "duration_s", b"duration_s", "first", b"first", "id", b"id", "is_illegal", b"is_illegal", "jitter_s", b"jitter_s", "kind", b"kind", "mode", b"mode", "nodes", b"nodes", "op", b"op", "peers", b"peers", "positions", b"positions", "protocol", b"protocol", "rate", b"rate", "resource", b"resource", "seed", b"seed", "skip", b"skip", "with_clients", b"with_clients", "writes_only", b"writes_only"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_first", b"_first", "_seed", b"_seed", "amount_s", b"amount_s", "applied", b"applied", "blocking_s", b"blocking_s", "bytes_per_s", b"bytes_per_s", "clock_rate", b"clock_rate", "code", b"code", "direction", b"direction", "duration_s", b"duration_s", "first", b"first", "id", b"id", "is_illegal", b"is_illegal", "jitter_s", b"jitter_s", "kind", b"kind", "mode", b"mode", "nodes", b"nodes", "op", b"op", "peers", b"peers", "percent", b"percent", "positions", b"positions", "protocol", b"protocol", "rate", b"rate", "resource", b"resource", "seed", b"seed", "skip", b"skip", "with_clients", b"with_clients", "writes_only", b"writes_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__first: _TypeAlias = _typing.Literal["first"]  # noqa: Y015
     _WhichOneofArgType__first: _TypeAlias = _typing.Literal["_first", b"_first"]  # noqa: Y015

@@ -12,15 +12,44 @@ from tenfold.chaos.nemesis.target import Target
 from tenfold.cluster.errors import TenfoldError, invalid
 from tenfold.cluster.faults.kinds import Direction, Kind
 from tenfold.cluster.faults.rule import Rule
+from tenfold.cluster.faults.shaper import longest_delay_s
+from tenfold.cluster.limits import KIB
 
 FLAP_DOWN_TIMEOUTS = 2.5
 """How long the links of a flapping node fail each time: until it has lost its leaders, and has campaigned."""
 FLAP_UP_TIMEOUTS = 1.0
 TOPOLOGY_NODES_MIN = 3
+LIMITS_KIB = (128, 256, 512, 1024, 2048)
+LOSS_PERCENTS = (1, 2, 5, 10, 20)
+"""The values from which a random schedule draws."""
 
 
 class Latency(DelayFault):
     kind = Kind.LATENCY
+
+
+class _ShapingFault(DelayFault):
+    """Its delay depends on the traffic."""
+
+    @property
+    def longest_delay_ms(self) -> float:
+        return 1000 * longest_delay_s(self.rule)
+
+
+class Bandwidth(_ShapingFault):
+    kind = Kind.BANDWIDTH
+
+    @classmethod
+    def draw(cls, target: Target, node: str, form: Step, draw: float) -> NodeFault:
+        return cls(target, [node], Entry(cls.name, bytes_per_s=KIB * LIMITS_KIB[int(draw * len(LIMITS_KIB))]))
+
+
+class Loss(_ShapingFault):
+    kind = Kind.LOSS
+
+    @classmethod
+    def draw(cls, target: Target, node: str, form: Step, draw: float) -> NodeFault:
+        return cls(target, [node], Entry(cls.name, percent=LOSS_PERCENTS[int(draw * len(LOSS_PERCENTS))]))
 
 
 class Partition(RuleFault):

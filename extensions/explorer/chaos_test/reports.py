@@ -22,7 +22,9 @@ from tenfold.client.cli.values import JsonObject
 from tenfold.client.node_roles import is_role
 from tenfold.cluster.faults.durations import format_seconds
 from tenfold.cluster.faults.hits import Hit
+from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.formats.counts import format_count
+from tenfold.cluster.formats.sizes import format_bytes
 from tenfold.extensions.explorer.chaos_test.impact import POSTGRES, Impact
 from tenfold.extensions.explorer.chaos_test.injector import FaultRecord
 from tenfold.extensions.explorer.chaos_test.outcome import Outcome
@@ -391,6 +393,10 @@ def _describe_options(injected: FaultRecord) -> str:
         options.append("applied")
     if amount_s != 0:
         options.append(f"by {format_seconds(amount_s)}")
+    if entry.kind == Kind.BANDWIDTH:
+        options.append(f"limit {format_bytes(entry.bytes_per_s)}/s")
+    if entry.kind == Kind.LOSS:
+        options.append(f"{entry.percent:g}% of packets")
     if entry.direction != "both":
         options.append(f"direction {entry.direction}")
     if entry.peers:

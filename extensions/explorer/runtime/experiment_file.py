@@ -37,6 +37,7 @@ from tenfold.cluster.faults.durations import format_seconds
 from tenfold.cluster.faults.kinds import ENDPOINT_KINDS
 from tenfold.cluster.faults.parameters import REQUEST_CHOICE, ValueType
 from tenfold.cluster.faults.rule import INTEGER_MAX
+from tenfold.cluster.formats.sizes import format_bytes
 from tenfold.cluster.formats.yaml_fields import BOOLEANS, Value
 from tenfold.cluster.local.aws_fallback import parse_aws_fallback
 from tenfold.cluster.suggestions import describe_unknown
@@ -357,6 +358,7 @@ def _fault_document(fault: Fault) -> dict[str, object]:
 
     writers: dict[ValueType, Callable[[Any], object]] = {
         ValueType.DURATION: duration,
+        ValueType.BYTE_RATE: format_bytes,
         ValueType.NODES: ",".join,
         ValueType.DIRECTION: str,
     }

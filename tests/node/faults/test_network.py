@@ -13,6 +13,7 @@ from tenfold.cluster.ports import ChannelBroken
 from tenfold.node.faults import channels, connections, network
 from tenfold.node.faults.node_faults import NodeFaults
 from tenfold.proto.gen.node_pb2 import CallFrame
+from tenfold.proto.gen.peer_pb2 import Frame
 
 LATENCY = Rule("latency", ("n2",), amount_s=0.02, jitter_s=0.01, id="latency")
 
@@ -29,7 +30,7 @@ class Echo:
         self._replies = asyncio.Queue()
 
     async def call(self, service, method, request, *, timeout_s):
-        self.received.append(request.number)
+        self.received.append(getattr(request, "number", None))
         return request
 
     async def replies(self, service, method, request):
@@ -40,7 +41,7 @@ class Echo:
         return self
 
     async def write(self, message):
-        self.received.append(message.number)
+        self.received.append(getattr(message, "number", None))
         self._replies.put_nowait(message)
 
     async def read(self):
@@ -86,6 +87,28 @@ async def test_latency_delays_an_open_stream_both_ways_and_keeps_its_order(fault
     await stream.write(CallFrame(number=200))
     assert [(await stream.read()).number for _ in range(200)] == list(range(1, 201))
     stream.cancel()
+
+
+@pytest.mark.parametrize(("direction", "crossings"), [("out", 1), ("in", 1), ("both", 2)])
+@pytest.mark.parametrize("carrier", ["call", "stream", "connection"])
+async def test_each_kind_of_traffic_takes_its_size_from_the_bandwidth(faults, channel, carrier, direction, crossings):
+    frame = Frame(padding=bytes(20_000))
+    faults.add(Rule("bandwidth", ("n1",), direction=direction, bytes_per_s=1_000_000, id="narrow"))
+    started_at = time.monotonic()
+    if carrier == "call":
+        await channel.call("Peer", "Call", frame, timeout_s=60)
+    elif carrier == "stream":
+        stream = channel.stream("Peer", "Frames")
+        await stream.write(frame)
+        assert await stream.read() == frame
+        stream.cancel()
+    else:
+        reader, writer, far_reader, far_writer = await open_pair(faults)
+        writer.write(frame.padding)
+        far_writer.write(await far_reader.readexactly(len(frame.padding)))
+        far_writer.close()
+        assert await reader.read() == frame.padding
+    assert time.monotonic() - started_at > crossings * 0.02
 
 
 @pytest.mark.parametrize("iteration_s", [0.0001, 0.002])

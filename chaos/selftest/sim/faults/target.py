@@ -136,8 +136,8 @@ class SimulatedTarget:
         match rule.kind:
             case Kind.PARTITION:
                 changes = [network.partitioned(*link) for link in (*links, *self._links_of_clients(rule))]
-            case Kind.LATENCY:
-                changes = [_listed(rule, network.link(*link).delay_rules) for link in links]
+            case Kind.LATENCY | Kind.BANDWIDTH | Kind.LOSS:
+                changes = [network.slowed(rule, links)]
             case Kind.SLOW_DISK:
                 changes = [_listed(rule, host.storage.delay_rules) for host in hosts]
                 changes += [self._blocked_loop(host) for host in hosts if rule.blocking_s]

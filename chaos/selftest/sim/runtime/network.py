@@ -3,7 +3,7 @@
 Within a connection, messages arrive in order or the connection breaks. They are never lost, duplicated or reordered.
 The possible faults are:
 
-* Delay.
+* Delay, also by limited bandwidth and lost packets (see cluster/faults/shaper.py).
 * A blocked direction. Messages wait and arrive when it is unblocked, unless keepalive breaks the connection first.
 * A reset, which discards the messages in flight.
 * A refused connection.
@@ -18,16 +18,18 @@ Each link has its own random stream. A dict whose values are None is a set with 
 
 import random
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from math import log
 from typing import Any, Protocol
 
 from google.protobuf.message import Message
 
-from tenfold.chaos.selftest.sim.runtime.loop import Process, SimLoop
+from tenfold.chaos.selftest.sim.runtime.loop import Process, SimHandle, SimLoop
 from tenfold.chaos.selftest.sim.runtime.transcript import Transcript
 from tenfold.cluster.faults.rule import Rule
+from tenfold.cluster.faults.shaper import SHAPING_KINDS, Flow, Shaper
 from tenfold.cluster.limits import Limits
 
 CONNECT_TIMEOUT_S = 0.1
@@ -58,6 +60,7 @@ class Link:
         self.block_count = 0  # how often it has been blocked, which identifies the current period of blocking
         self.partitions = 0  # how many rules keep it blocked
         self.delay_rules: list[Rule] = []
+        self.shaper: Shaper | None = None  # exists once a rule on bandwidth or loss has applied
         self.slowdown = 1.0
         self.distance_s = 0.0  # half the declared round trip between the hosts' zones
         self._base_s = base_s
@@ -67,7 +70,8 @@ class Link:
     @property
     def is_sound(self) -> bool:
         """Whether no fault blocks or delays it."""
-        return not self.blocked and not self.delay_rules and self.slowdown == 1
+        is_shaped = self.shaper is not None and bool(self.shaper.rules)
+        return not self.blocked and not self.delay_rules and self.slowdown == 1 and not is_shaped
 
     def delay_s(self) -> float:
         """Draw the latency of one message."""
@@ -83,6 +87,7 @@ class Lane:
 
     __slots__ = (
         "delayed_until_s",
+        "flow",
         "held_count",
         "host_numbers",
         "last_arrival_s",
@@ -99,10 +104,16 @@ class Lane:
         self.sender = sender
         self.receiver = receiver
         self.queue: deque[tuple[Callable[[bytes], None], bytes]] = deque()  # (receiver's callback, message)
+        self.flow: Flow | None = None  # the messages that have not yet passed the link's shaper
         self.held_count = 0  # messages that wait for the link to be unblocked
         self.last_arrival_s = 0.0
         self.delayed_until_s = 0.0  # nothing arrives before this time
         self.receiver_notified = False  # whether the receiver knows that the connection is broken
+
+    def stop_receiving(self) -> None:
+        self.receiver_notified = True
+        if self.link.shaper is not None and self.flow is not None:
+            self.link.shaper.drop(self.flow)
 
 
 class Connection:
@@ -124,6 +135,14 @@ class Connection:
         if not self.open or lane.sender.dead:
             return
         lane.queue.append((action, data))
+        if (shaper := lane.link.shaper) is not None and shaper.rules:
+            if lane.flow is None:
+                lane.flow = Flow()
+            shaper.send(lane.flow, len(data), partial(self._depart, lane))
+        else:
+            self._depart(lane)
+
+    def _depart(self, lane: Lane) -> None:
         if lane.link.blocked:
             lane.held_count += 1
         else:
@@ -179,7 +198,7 @@ class Connection:
     def drop_endpoint(self, dead: Process) -> None:
         """Close the connection because a process died. The other end does not know until it is notified."""
         self.open = False
-        self._lane_to(dead).receiver_notified = True
+        self._lane_to(dead).stop_receiving()
 
     def notify_broken(self, process: Process) -> None:
         """Close the connection and notify `process`, one of its two ends, which ends the calls on that side.
@@ -189,7 +208,7 @@ class Connection:
         lane = self._lane_to(process)
         if lane.receiver_notified:
             return
-        lane.receiver_notified = True
+        lane.stop_receiving()
         self.open = False
         if not process.dead:
             self._network.loop.deliver(process, self._break_calls, process is self.client)
@@ -232,6 +251,7 @@ class Network:
         self._host_numbers: dict[str, int] = {}
         self._connections: dict[Connection, None] = {}
         self._powered_off: set[str] = set()
+        self._rules: list[Rule] = []  # those on latency, bandwidth and loss
 
     def set_latency(self, base_s: float, jitter_s: float) -> None:
         """Replace the latency that the seed chose by a base and a mean jitter. No link may have been used yet."""
@@ -365,6 +385,31 @@ class Network:
         yield
         link.partitions -= 1
         self.unblock(source, target)
+
+    @contextmanager
+    def slowed(self, rule: Rule, pairs: Iterable[tuple[str, str]]) -> Iterator[None]:
+        """Apply a rule on latency, bandwidth or loss to the links of these sources and targets during the block."""
+        links = {pair: self.link(*pair) for pair in pairs}
+        delayed = [] if rule.kind in SHAPING_KINDS else [link.delay_rules for link in links.values()]
+        for pair, link in links.items():
+            if rule.kind in SHAPING_KINDS and link.shaper is None:
+                draw = random.Random(f"{self._seed}/loss/{pair}").random
+                link.shaper = Shaper(*pair, now=lambda: self.loop.now, call_later=self._call_later, draw=draw)
+        for rules in (self._rules, *delayed):
+            rules.append(rule)
+        self._update_shapers()
+        yield
+        for rules in (self._rules, *delayed):
+            rules.remove(rule)
+        self._update_shapers()
+
+    def _call_later(self, after_s: float, callback: Callable[[], None]) -> SimHandle:
+        return self.loop.schedule_at(self.loop.now + after_s, callback)
+
+    def _update_shapers(self) -> None:
+        for link in self._links.values():
+            if link.shaper is not None:
+                link.shaper.update(self._rules, 2 * link.distance_s)
 
     def _expire_keepalive(self, source: str, target: str, block_count: int) -> None:
         """Break the connections between two hosts if their link has been blocked without interruption.

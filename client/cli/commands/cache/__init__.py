@@ -6,7 +6,6 @@ the separate replicated service behind `tenfold kv`.
 """
 
 import os
-import re
 import sys
 from typing import TYPE_CHECKING, Annotated
 
@@ -21,6 +20,8 @@ from tenfold.client.cli.monitor import Every, Iterations, JsonLines, Report, pri
 from tenfold.client.cli.output import Exit, Output, fail
 from tenfold.client.cli.places import Subject, print_places
 from tenfold.client.cli.values import Json, JsonObject, bytes_field, parse_duration, parse_text, parse_text_or_stdin
+from tenfold.cluster.errors import InvalidArgument
+from tenfold.cluster.formats.sizes import NOT_A_SIZE, to_bytes
 from tenfold.cluster.validation import require_in_range
 
 if TYPE_CHECKING:
@@ -102,16 +103,13 @@ CAUSE_HEADINGS = {"room": "evicted", "ttl": "expired", "unwritten": "lost writes
 CAUSE_COLUMNS = tuple(CAUSE_HEADINGS.get(cause, cause) for cause in REMOVAL_CAUSES)
 STATS_COLUMNS = ("db", "keys", "bytes", "hits", "misses", "hit ratio", *CAUSE_COLUMNS, "hot keys (hits/s)")
 HOT_KEYS_SHOWN = 3
-BYTES_PER_UNIT = {"": 1, "k": 2**10, "m": 2**20, "g": 2**30, "t": 2**40}
 
 
 def parse_size(argument: str) -> int:
-    """Return the bytes in a size such as `4096` or `64MB`. All units are powers of 1024."""
-    match = re.fullmatch(r"(\d{1,15})([kmgt]?)i?b?", str(argument).lower())
-    if match is None:
-        raise typer.BadParameter(f"{argument!r} is not a size; use bytes, or a number with the unit kB, MB, GB or TB")
-    number, unit = match.groups()
-    return int(number) * BYTES_PER_UNIT[unit]
+    try:
+        return to_bytes("size", argument)
+    except InvalidArgument:
+        raise typer.BadParameter(f"{argument!r} {NOT_A_SIZE}") from None
 
 
 @command(app)

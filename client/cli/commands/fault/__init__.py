@@ -43,6 +43,7 @@ ProtocolName = Annotated[
 ]
 OPTION_TYPES: Mapping[ValueType, tuple[object, str | None]] = {
     ValueType.DURATION: (str, "DURATION"),
+    ValueType.BYTE_RATE: (str, "SIZE"),
     ValueType.NODES: (str, "NODES"),
     ValueType.DIRECTION: (Direction, None),
     ValueType.NAME: (str, "NAME"),

@@ -4,6 +4,8 @@ import asyncio
 
 import pytest
 
+from tenfold.chaos.nemesis.aiming import create_fault
+from tenfold.chaos.nemesis.entry import Entry
 from tenfold.chaos.selftest.sim.faults.basic import fill_disk
 from tenfold.chaos.selftest.sim.faults.toolkit import Fault
 from tenfold.chaos.selftest.sim.run import Options, Run
@@ -38,6 +40,27 @@ def test_a_fault_lasts_until_the_last_of_its_rules_is_removed(kind):
         assert await observed_faults(simulation.cluster) == []
 
     run(simulation.loop, main())
+
+
+@pytest.mark.parametrize(
+    ("entry", "note", "delay_ms"),
+    [
+        (Entry("bandwidth", peers=("n2",), bytes_per_s=2**19), "limit 512kB/s", 8000),
+        (Entry("loss", peers=("n2",)), "5% of packets", 1400),
+    ],
+)
+def test_a_narrow_or_lossy_link_is_unsound_and_states_its_longest_delay(entry, note, delay_ms):
+    simulation = Run(Options(1, schedule=(), shipped_limits=True))
+    network, fault = simulation.cluster.network, create_fault(simulation.nemesis.target, entry, ["n1"])
+
+    async def main():
+        await fault.inject()
+        assert [network.link(*pair).is_sound for pair in (("n1", "n2"), ("n2", "n1"), ("n1", "n3"))] == [0, 0, 1]
+        await fault.undo()
+        assert network.link("n1", "n2").is_sound
+
+    run(simulation.loop, main())
+    assert (fault.note, round(fault.longest_delay_ms)) == (note, delay_ms)
 
 
 def test_the_end_of_a_random_fault_does_not_end_a_rule(monkeypatch):
