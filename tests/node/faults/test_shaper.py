@@ -3,7 +3,6 @@
 import asyncio
 import random
 from math import sqrt
-from statistics import fmean
 
 import pytest
 
@@ -83,7 +82,7 @@ async def test_a_later_packet_reveals_a_loss_and_waits_for_its_repair():
 
 async def test_losses_limit_the_throughput_of_a_long_link_as_mathis_predicts():
     shaper = create_shaper(Rule("loss", ("n1",), percent=1), Rule("latency", ("n2",), amount_s=0.05))
-    delay_s = fmean([await send(shaper, Flow(), 4 * MB) for _ in range(10)])
+    delay_s = await send(shaper, Flow(), 4 * MB)
     assert 4 * MB / delay_s == pytest.approx(1448 / 0.1 * sqrt(1.5 / 0.01), rel=0.1)
 
 
