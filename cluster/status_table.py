@@ -1,11 +1,14 @@
 """The state of each node in one word, and the result of `status()` as a small table for a REPL or a notebook."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from html import escape
+from itertools import permutations
 from typing import TYPE_CHECKING
 
+from tenfold.cluster.faults.kinds import Kind
+from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.local.launcher import Condition
-from tenfold.cluster.membership.contact import find_cut_off
+from tenfold.cluster.membership.contact import Contact, assess_contact
 
 if TYPE_CHECKING:
     from tenfold.cluster.handle import NodeStatus
@@ -15,18 +18,32 @@ UNRESPONSIVE = "unresponsive"
 NO_VALUE = "-"
 
 
-def cut_off_nodes(statuses: Sequence[NodeStatus]) -> dict[str, list[str]]:
-    """Return each node that is cut off, with the responding nodes that it is cut off from."""
-    return find_cut_off({status.node: status.reply.lost_peers for status in statuses if status.reply is not None})
+def find_contact(statuses: Sequence[NodeStatus], rules: Iterable[Rule] = ()) -> Contact:
+    """Return the partitions among the responding nodes, by their reports and by the fault rules in force.
+
+    The nodes need a while to miss each other, whereas a rule shows a partition at once, even one in a single direction.
+    """
+    lost_peers = {status.node: set(status.reply.lost_peers) for status in statuses if status.reply is not None}
+    partitions = [rule for rule in rules if rule.kind is Kind.PARTITION]
+    for rule in partitions:
+        for source, destination in permutations(lost_peers, 2):
+            if rule.affects_link(source, destination):
+                lost_peers[source].add(destination)
+                lost_peers[destination].add(source)
+    # Sides are compared as if all had lost the silent nodes, or the first to miss a dead node would look worse off.
+    silent = {status.node for status in statuses if status.reply is None}
+    isolated = {node for rule in partitions if not rule.peers for node in rule.nodes}
+    contact = assess_contact({node: lost | silent for node, lost in lost_peers.items()}, isolated)
+    return contact._replace(lost_peers=lost_peers)
 
 
-def describe_state(status: NodeStatus, all_statuses: Sequence[NodeStatus]) -> str:
+def describe_state(status: NodeStatus, contact: Contact) -> str:
     """Return the condition of the node's process, unless it runs but is cut off or does not respond."""
     if status.condition is not Condition.RUNNING:
         return str(status.condition)
     if status.reply is None:
         return UNRESPONSIVE
-    return CUT_OFF if status.node in cut_off_nodes(all_statuses) else str(status.condition)
+    return CUT_OFF if status.node in contact.cut_off else str(status.condition)
 
 
 class StatusList(list["NodeStatus"]):
@@ -35,12 +52,13 @@ class StatusList(list["NodeStatus"]):
     def _rows(self) -> list[list[str]]:
         """Return the headings and a row for each node, without the columns that are empty."""
         rows = [["node", "zone", "address", "state", "leads", "replicas", "trouble"]]
+        contact = find_contact(self)
         for status in self:
             counts, trouble = [NO_VALUE, NO_VALUE], status.trouble
             if (reply := status.reply) is not None:
                 counts = [str(sum(replica.role == "leader" for replica in reply.replicas)), str(len(reply.replicas))]
                 trouble = reply.trouble or next(filter(None, (replica.quarantine for replica in reply.replicas)), "")
-            rows.append([status.node, status.zone, status.address, describe_state(status, self), *counts, trouble])
+            rows.append([status.node, status.zone, status.address, describe_state(status, contact), *counts, trouble])
         columns = [column for column in zip(*rows, strict=True) if any(column[1:])]
         return [list(row) for row in zip(*columns, strict=True)]
 

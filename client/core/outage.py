@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.formats.counts import format_count, join_names
-from tenfold.cluster.membership.contact import find_cut_off
+from tenfold.cluster.membership.contact import find_separated
 
 CONNECTION_REFUSED = "connection refused"
 
@@ -75,7 +75,7 @@ class Observations:
         """Return what the observations from `first_number` on say about the nodes `replicas`."""
         recent = {node: latest for node, latest in sorted(self._by_node.items()) if latest.number >= first_number}
         lost_peers = {node: latest.lost_peers for node, latest in recent.items() if latest.failure is None}
-        cut_off = find_cut_off(lost_peers)
+        cut_off = find_separated(lost_peers)
         troubles = []
         for node in sorted(replicas):
             if node not in recent:

@@ -91,15 +91,28 @@ class Restart(Action, tag="restart", frozen=True):
 class AddNode(Action, tag="add-node", frozen=True):
     """Adds a node to a local cluster, and waits until replicas have moved to it."""
 
+    zone: str = ""
+
     def command_line(self, connection: Connection) -> str:
-        return connection.command_line("node", "add")
+        return connection.command_line("node", "add", *(("--zone", self.zone) if self.zone else ()))
 
     async def run(self, connection: Connection) -> str:
         if not isinstance(connection.cluster, LocalCluster):
             raise invalid("action", "a node is added on its own host, with `tenfold serve --join`")
-        (node,) = await connection.cluster.add()
+        (node,) = await connection.cluster.add(zones=[self.zone] if self.zone else [])
         moves = await connection.cluster.rebalance()
-        return f"Added {node} and moved {format_count(len(moves), 'replica')}."
+        place = f" in zone {self.zone}" if self.zone else ""
+        return f"Added {node}{place} and moved {format_count(len(moves), 'replica')}."
+
+
+class Rebalance(Action, tag="rebalance", frozen=True):
+    """Spreads the replicas evenly over the nodes, and waits until they have moved."""
+
+    def command_line(self, connection: Connection) -> str:
+        return connection.command_line("rebalance")
+
+    async def run(self, connection: Connection) -> str:
+        return f"Moved {format_count(len(await connection.cluster.rebalance()), 'replica')}."
 
 
 class Heal(Action, tag="heal", frozen=True):
@@ -227,7 +240,8 @@ class KillHolder(Action, tag="kill-holder", frozen=True):
 
 
 ClientsAction = StartClients | StopClients | KillHolder
-AnyAction = Kill | Pause | Resume | Restart | AddNode | Heal | InjectFault | RemoveFault | Redrive | ClientsAction
+NodeAction = Kill | Pause | Resume | Restart | AddNode
+AnyAction = NodeAction | Rebalance | Heal | InjectFault | RemoveFault | Redrive | ClientsAction
 
 
 class Button(msgspec.Struct, frozen=True):

@@ -11,24 +11,34 @@ import asyncio
 from collections import deque
 from contextlib import suppress
 
+from msgspec.structs import replace
+
+from tenfold.client.cli.cluster.health import Evidence
+from tenfold.client.cli.cluster.status_view import SHORTFALL_SHOWN_MIN, find_shortfalls, is_driver_idle
 from tenfold.client.ui.connection import Connection
 from tenfold.client.ui.state import (
-    FaultView,
-    NodeStatus,
+    NodeView,
     Point,
+    ProcessStatus,
     Snapshot,
     Update,
+    collect_statuses,
+    create_add_button,
     create_point,
     describe_fault,
     describe_nodes,
+    judge_sample,
     summarize_operations,
 )
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.faults.handles import ActiveFault
 from tenfold.cluster.node_address import NodeAddress
 from tenfold.cluster.remote.remote_cluster import RemoteCluster
 from tenfold.cluster.telemetry.events import LOCK_EXPIRED, LOCK_REVOKED, MOVE_STARTED, Event
 from tenfold.cluster.telemetry.sampler import Sampler
 from tenfold.cluster.telemetry.samples import Sample
+from tenfold.cluster.types import META_SHARD
+from tenfold.proto.gen import node_pb2
 
 INTERVAL_S = 0.9
 NODE_TIMEOUT_S = 0.7
@@ -39,6 +49,8 @@ OPERATIONS_WINDOW_S = 10
 """The rate and the latency of each operation are summarized over this many seconds."""
 IDLE_REFRESH_SAMPLES = 6
 """While the cluster is idle, the data version changes once in this many samples, because a read wakes idle shards."""
+DRIVER_REFRESH_SAMPLES = 5
+"""The state of replica moves is read once in this many samples, because the metadata leader plans for each answer."""
 ACTIVE_SAMPLES = 3
 """The cluster counts as active for this many samples after a request, whose effects may take a moment to show."""
 NO_SAMPLE = Sample(time_s=0, epoch=0, nodes=(), shards=(), protocols=(), operations=(), events=())
@@ -56,6 +68,10 @@ class Monitor:
         self._sampler = self._create_sampler()
         self._cluster_id = ""
         self._snapshot = Snapshot()
+        self._faults: list[ActiveFault] = []
+        self._driver: node_pb2.DriverStatusReply | None = None
+        self._shortfalls: list[str] = []
+        self._shortfalls_epoch = 0  # that of the shard map in which they were found
         self._sequence = 0  # The number of samples so far. Each point and event is stored with its sample's number.
         self._data_version = 0
         self._active_until_sequence = 0
@@ -135,11 +151,14 @@ class Monitor:
             self._sampler = self._create_sampler()
             self._cluster_id = settings.cluster_id
             self.moves.clear()
+            self._faults, self._shortfalls, self._shortfalls_epoch = [], [], 0
 
-        sample, faults = await asyncio.gather(self._sampler.sample(), self._list_faults())
-        nodes = describe_nodes(connection, sample.nodes, faults)
+        sample, evidence = await self._gather_evidence()
+        nodes = describe_nodes(connection, sample.nodes, evidence)
         running = (
-            node for node in nodes if node.status in (NodeStatus.UP, NodeStatus.UNRESPONSIVE, NodeStatus.REFUSING)
+            node
+            for node in nodes
+            if node.status in (ProcessStatus.UP, ProcessStatus.UNRESPONSIVE, ProcessStatus.REFUSING)
         )
         previously_running = connection.running
         cluster_id = bytes.fromhex(settings.cluster_id)
@@ -154,24 +173,56 @@ class Monitor:
         self.moves.extend(event for event in sample.events if event.name == MOVE_STARTED)
         connection.lock_losses.extend(event for event in sample.events if event.name in (LOCK_EXPIRED, LOCK_REVOKED))
         self._recent_samples.append(sample)
-        self._snapshot = Snapshot(
-            is_local=connection.cluster.is_local,
-            replication_factor=self._sampler.shard_map.replication_factor or settings.replication_factor,
-            nodes=nodes,
-            shards=sample.shards,
-            faults=faults,
-            operations=summarize_operations(self._recent_samples),
-            postgres=sample.postgres,
-        )
+        self._snapshot = self._create_snapshot(sample, evidence, nodes)
         sequence = self._sequence + 1  # The caller publishes this sample under that number.
         self._points.append((sequence, create_point(sample, self._snapshot)))
         self._events.extend((sequence, event) for event in sample.events)
 
-    async def _list_faults(self) -> list[FaultView]:
-        """Return the faults in force, or the previous ones if a node does not respond in time."""
-        try:
+    def _create_snapshot(self, sample: Sample, evidence: Evidence, nodes: list[NodeView]) -> Snapshot:
+        connection, shard_map = self._connection, self._sampler.shard_map
+        health = judge_sample(sample.nodes, evidence)
+        if self._shortfalls_epoch != shard_map.epoch:  # Planning a rebalance is too slow for every sample.
+            self._shortfalls_epoch = shard_map.epoch
+            self._shortfalls = find_shortfalls(shard_map, SHORTFALL_SHOWN_MIN)
+        is_settled = self._driver is not None and self._driver.epoch == shard_map.epoch and is_driver_idle(self._driver)
+        zones = (node.zone for node in sample.nodes)
+        return Snapshot(
+            health=health,
+            shortfalls=self._shortfalls if is_settled else (),
+            add_node=create_add_button(connection, zones) if evidence.is_local else None,
+            is_local=evidence.is_local,
+            replication_factor=shard_map.replication_factor or connection.cluster.settings.replication_factor,
+            nodes=nodes,
+            shards=[replace(shard, leader=health.leaders.get(shard.shard, "")) for shard in sample.shards],
+            faults=[describe_fault(connection, fault) for fault in evidence.faults],
+            operations=summarize_operations(self._recent_samples),
+            postgres=sample.postgres,
+        )
+
+    async def _gather_evidence(self) -> tuple[Sample, Evidence]:
+        """Take a sample, and return it with all that the judgement of health needs."""
+        cluster = self._connection.cluster
+        sample, _, _ = await asyncio.gather(self._sampler.sample(), self._refresh_driver(), self._refresh_faults())
+        statuses = collect_statuses(cluster, sample.nodes, self._sampler.statuses)
+        shard_map = self._sampler.shard_map if sample.shards else None
+        lost = cluster.lost_shards(statuses)
+        return sample, Evidence(
+            statuses, shard_map, cluster.settings.shards, cluster.is_local, self._faults, self._driver, lost
+        )
+
+    async def _refresh_driver(self) -> None:
+        """Read the state of replica moves after a change of the shard map, and otherwise every few samples."""
+        is_outdated = self._driver is not None and self._driver.epoch != self._sampler.shard_map.epoch
+        if META_SHARD not in self._snapshot.health.leaders:  # A search for the leader would delay the sample.
+            self._driver = None
+        elif is_outdated or self._sequence % DRIVER_REFRESH_SAMPLES == 1:
+            try:
+                self._driver = await self._connection.cluster.driver_status(NODE_TIMEOUT_S)
+            except TenfoldError:
+                self._driver = None
+
+    async def _refresh_faults(self) -> None:
+        """List the faults in force, or keep the previous ones if a node does not respond in time."""
+        with suppress(TimeoutError, TenfoldError):
             async with asyncio.timeout(NODE_TIMEOUT_S):
-                faults = await self._connection.faults.list()
-        except TimeoutError, TenfoldError:
-            return list(self._snapshot.faults)
-        return [describe_fault(self._connection, fault) for fault in faults]
+                self._faults = await self._connection.faults.list()

@@ -21,10 +21,10 @@ from xxhash import xxh3_64_intdigest
 from tenfold.client.core.tasks import cancel_and_wait
 from tenfold.client.ui.actions import (
     Action,
-    AddNode,
     AnyAction,
     Heal,
     KillHolder,
+    Rebalance,
     StartClients,
     StopClients,
     create_button,
@@ -135,7 +135,7 @@ class Dashboard:
                 "faults": {kind.value: _fault_form(kind) for kind in Kind},
                 "fault_targets": {kind.value: _fault_targets(kind) for kind in ENDPOINT_KINDS},
                 "protocols": sorted(PROTOCOL_NAMES, key=lambda name: name != "native"),  # in the order of colours
-                "add_node": create_button(self._connection, "Add node", AddNode()),
+                "rebalance": create_button(self._connection, "Rebalance", Rebalance()),
                 "heal": create_button(self._connection, "Heal everything", Heal()),
                 "start_clients": create_button(self._connection, "Start clients", StartClients()),
                 "stop_clients": create_button(self._connection, "Stop clients", StopClients()),

@@ -4,19 +4,32 @@ The module `monitor` asks all nodes for their state at regular intervals, and ea
 here turn samples into the parts of an `Update`. A *view* is what the page shows about one node or one fault.
 """
 
-from collections import defaultdict
-from collections.abc import Sequence
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Mapping, Sequence
 from enum import StrEnum
 
 import msgspec
 
-from tenfold.client.ui.actions import Button, InjectFault, Kill, Pause, RemoveFault, Restart, Resume, create_button
+from tenfold.client.cli.cluster.health import Evidence, Health, Level, judge_health
+from tenfold.client.ui.actions import (
+    AddNode,
+    Button,
+    InjectFault,
+    Kill,
+    Pause,
+    RemoveFault,
+    Restart,
+    Resume,
+    create_button,
+)
 from tenfold.client.ui.connection import Connection
 from tenfold.cluster.faults.handles import ActiveFault
 from tenfold.cluster.faults.kinds import Kind
+from tenfold.cluster.formats.counts import join_names
+from tenfold.cluster.handle import ClusterHandle, NodeStatus
 from tenfold.cluster.local.launcher import Condition
 from tenfold.cluster.local.local_cluster import LocalCluster
-from tenfold.cluster.membership.contact import find_cut_off
+from tenfold.cluster.local.node_client import current_leaders
 from tenfold.cluster.telemetry.events import Event
 from tenfold.cluster.telemetry.samples import (
     UNREACHABLE,
@@ -27,11 +40,12 @@ from tenfold.cluster.telemetry.samples import (
     ShardSample,
     Traffic,
 )
+from tenfold.proto.gen import node_pb2
 
 PARTITION_DURATION = "10m"
 
 
-class NodeStatus(StrEnum):
+class ProcessStatus(StrEnum):
     """The state of a node, from its reply to the poll and from its process."""
 
     UP = "up"
@@ -43,26 +57,22 @@ class NodeStatus(StrEnum):
 
 
 STATUS_WITHOUT_REPLY = {
-    Condition.RUNNING: NodeStatus.UNRESPONSIVE,
-    Condition.STARTING: NodeStatus.STARTING,
-    Condition.PAUSED: NodeStatus.PAUSED,
-    Condition.DOWN: NodeStatus.DOWN,
+    Condition.RUNNING: ProcessStatus.UNRESPONSIVE,
+    Condition.STARTING: ProcessStatus.STARTING,
+    Condition.PAUSED: ProcessStatus.PAUSED,
+    Condition.DOWN: ProcessStatus.DOWN,
 }
-"""The status of a local node that did not reply, by the state of its process."""
+"""The status of a node that did not reply, by the state of its process."""
 
 
 class NodeView(msgspec.Struct, frozen=True):
-    """A node and what can be done to it. `trouble` explains why it exited, cannot start or hangs.
-
-    A node that is up `is_cut_off` if the nodes report a partition around it, or if a partition rule names it.
-    """
+    """A node and what can be done to it. `trouble` explains why it exited, cannot start or hangs."""
 
     name: str
-    status: NodeStatus
+    status: ProcessStatus
     trouble: str
     sample: NodeSample
     buttons: list[Button]
-    is_cut_off: bool = False
 
 
 class FaultView(msgspec.Struct, frozen=True):
@@ -98,9 +108,16 @@ class Point(msgspec.Struct, frozen=True):
 
 
 class Snapshot(msgspec.Struct, frozen=True):
-    """The cluster at one sample. `problem` says why its directory cannot be read, in which case the rest is empty."""
+    """The cluster at one sample. `problem` says why its directory cannot be read, in which case the rest is empty.
+
+    A shard's `leader` is empty unless `health` says that it can serve requests. `shortfalls` has clauses about the
+    nodes that lack their share of replicas. Only a local cluster has the button `add_node`.
+    """
 
     problem: str = ""
+    health: Health = Health(Level.UNKNOWN, "there is no cluster")
+    shortfalls: Sequence[str] = ()
+    add_node: Button | None = None
     is_local: bool = True
     replication_factor: int = 0
     nodes: Sequence[NodeView] = ()
@@ -123,53 +140,69 @@ class Update(msgspec.Struct, frozen=True):
     events: list[Event]
 
 
-def describe_nodes(
-    connection: Connection, samples: Sequence[NodeSample], faults: Sequence[FaultView] = ()
-) -> list[NodeView]:
-    """Return the view of each node. One that is up can be partitioned from the others, and reconnected."""
-    cut_off = find_cut_off({sample.node: sample.lost_peers for sample in samples if sample.state is NodeState.UP})
-    partitions = {node: fault for fault in faults if fault.kind == Kind.PARTITION for node in fault.nodes}
-    views = []
-    for view in _describe_processes(connection, samples):
-        if view.status is not NodeStatus.UP or len(samples) == 1:
-            views.append(view)
-            continue
-        if rule := partitions.get(view.name):
-            button = create_button(connection, "Reconnect", RemoveFault(rule.id))
-        else:
-            button = create_button(connection, "Partition", InjectFault(Kind.PARTITION, view.name, PARTITION_DURATION))
-        is_cut_off = view.name in cut_off or view.name in partitions
-        views.append(msgspec.structs.replace(view, buttons=[*view.buttons, button], is_cut_off=is_cut_off))
-    return views
+def collect_statuses(
+    cluster: ClusterHandle, samples: Sequence[NodeSample], replies: Mapping[str, node_pb2.StatusReply]
+) -> list[NodeStatus]:
+    """Return what `ClusterHandle.status` would, from a sample and its replies.
 
-
-def _describe_processes(connection: Connection, samples: Sequence[NodeSample]) -> list[NodeView]:
-    """The state of a process is slow to examine, so that is done only for the local nodes that did not reply."""
-    if not isinstance(connection.cluster, LocalCluster):  # Processes on other hosts cannot be seen or signalled.
-        return [NodeView(sample.node, NodeStatus(sample.state), "", sample, []) for sample in samples]
-    launcher = connection.cluster.launcher
-    local_nodes = connection.cluster.nodes
-    silent = [sample.node for sample in samples if sample.state in UNREACHABLE and sample.node in local_nodes]
-    conditions = launcher.conditions(silent)
-    views = []
+    The state of a process is slow to examine, so that is done only for the local nodes that did not reply.
+    """
+    silent = [sample.node for sample in samples if sample.state in UNREACHABLE]
+    processes: dict[str, tuple[Condition, str]] = {}
+    if silent and isinstance(cluster, LocalCluster):
+        local_nodes, launcher = cluster.nodes, cluster.launcher
+        for node, (condition, process) in launcher.conditions([node for node in silent if node in local_nodes]).items():
+            processes[node] = condition, launcher.explain_silence(node, process)
+    statuses = []
     for sample in samples:
-        status = NodeStatus(sample.state)
-        trouble = ""
-        if sample.node in conditions:
-            condition, process = conditions[sample.node]
-            status = STATUS_WITHOUT_REPLY[condition]
-            trouble = launcher.explain_silence(sample.node, process)
-        buttons = _node_buttons(connection, sample.node, status) if sample.node in local_nodes else []
-        views.append(NodeView(sample.node, status, trouble, sample, buttons))
+        presumed = Condition.DOWN if sample.state is NodeState.DOWN else Condition.RUNNING
+        condition, trouble = processes.get(sample.node, (presumed, ""))
+        reply = replies.get(sample.node)
+        statuses.append(
+            NodeStatus(sample.node, sample.zone, sample.address, condition, sample.pid or None, reply, trouble)
+        )
+    return statuses
+
+
+def judge_sample(samples: Sequence[NodeSample], evidence: Evidence) -> Health:
+    """Return the health as `tenfold status` judges it, unless nodes refuse to report their state."""
+    if refusing := [sample.node for sample in samples if sample.state is NodeState.REFUSING]:
+        verb = "refuse" if refusing[1:] else "refuses"
+        leaders = current_leaders(status.reply for status in evidence.statuses if status.reply is not None)
+        return Health(Level.UNKNOWN, f"{join_names(refusing)} {verb} the dashboard's requests", leaders)
+    return judge_health(evidence)
+
+
+def describe_nodes(connection: Connection, samples: Sequence[NodeSample], evidence: Evidence) -> list[NodeView]:
+    """Return the view of each node. One that is up can be partitioned from the others, and reconnected."""
+    partitions = {node: fault for fault in evidence.faults if fault.kind == Kind.PARTITION for node in fault.rule.nodes}
+    local_nodes = connection.cluster.nodes if evidence.is_local else ()  # Other hosts' processes cannot be signalled.
+    views = []
+    for sample, process in zip(samples, evidence.statuses, strict=True):
+        node = sample.node
+        status = STATUS_WITHOUT_REPLY[process.condition] if sample.state in UNREACHABLE else ProcessStatus(sample.state)
+        buttons = _node_buttons(connection, node, status) if node in local_nodes else []
+        if status is ProcessStatus.UP and node in partitions:
+            buttons.append(create_button(connection, "Reconnect", RemoveFault(partitions[node].id)))
+        elif status is ProcessStatus.UP and len(samples) > 1:
+            partition = InjectFault(Kind.PARTITION, node, PARTITION_DURATION)
+            buttons.append(create_button(connection, "Partition", partition))
+        views.append(NodeView(node, status, process.trouble, sample, buttons))
     return views
 
 
-def _node_buttons(connection: Connection, node: str, status: NodeStatus) -> list[Button]:
+def create_add_button(connection: Connection, zones: Iterable[str]) -> Button:
+    """Return the button that adds a node to the zone with the fewest. `zones` has the zone of each node, or ""."""
+    sizes = Counter(filter(None, zones))
+    return create_button(connection, "Add node", AddNode(min(sizes, key=sizes.__getitem__, default="")))
+
+
+def _node_buttons(connection: Connection, node: str, status: ProcessStatus) -> list[Button]:
     """Return the buttons for the actions that a local node in this state allows."""
-    if status is NodeStatus.DOWN:
+    if status is ProcessStatus.DOWN:
         return [create_button(connection, "Start", Restart(node))]
     kill = create_button(connection, "Kill", Kill(node))
-    if status is NodeStatus.PAUSED:
+    if status is ProcessStatus.PAUSED:
         return [kill, create_button(connection, "Resume", Resume(node))]
     return [kill, create_button(connection, "Pause", Pause(node))]
 
@@ -190,7 +223,7 @@ def describe_fault(connection: Connection, fault: ActiveFault) -> FaultView:
 
 def create_point(sample: Sample, snapshot: Snapshot) -> Point:
     """Return a sample's point. A node that is down or paused counts as a fault, whoever caused that."""
-    stopped = [node for node in snapshot.nodes if node.status in (NodeStatus.DOWN, NodeStatus.PAUSED)]
+    stopped = [node for node in snapshot.nodes if node.status in (ProcessStatus.DOWN, ProcessStatus.PAUSED)]
     if any(node.membership for node in sample.nodes):  # Without a shard map, the members are unknown.
         # `node add` lists a new node a moment before its process exists. It has not failed.
         stopped = [node for node in stopped if node.sample.membership]
@@ -198,7 +231,7 @@ def create_point(sample: Sample, snapshot: Snapshot) -> Point:
     if sample.postgres.has_lost_primary:
         faults.append("no Postgres primary")
     faults += [f"{fault.kind} {fault.target}" for fault in snapshot.faults]
-    leaders = [shard.leader for shard in sample.shards]
+    leaders = [shard.leader for shard in snapshot.shards]
     return Point(sample.time_s, sample.protocols, leaders, faults, sample.postgres.broken_connections)
 
 

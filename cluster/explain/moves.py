@@ -39,10 +39,12 @@ class Keys(msgspec.Struct, frozen=True):
 class ShardMove(msgspec.Struct, frozen=True, kw_only=True):
     """A replica that a node received. `source` is empty if it replaced none, and `keys` is None if none are known.
 
-    `state` is "copying", "done", or "gone" if the node no longer has the replica.
+    `state` is "copying", "done", or "gone" if the node no longer has the replica. `epoch` is that of the shard map
+    when the move began, and orders the moves of a shard.
     """
 
     shard: int
+    epoch: int
     hashes: list[str]
     source: str
     reason: str
@@ -92,6 +94,7 @@ def _describe_move(move: dict[str, str], sample: Sample, keys: Keys | None) -> S
     stages = {replica.stage for replica in sample.shards[shard].replicas if replica.node == move["to"]}
     return ShardMove(
         shard=shard,
+        epoch=int(move["epoch"]),
         hashes=format_hash_range(shard, len(sample.shards) - 1),
         source=move["source"],
         reason=move["reason"],

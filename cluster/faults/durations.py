@@ -1,4 +1,4 @@
-"""Durations as people write them: `80ms`, `30s`, `5m`, or a number of seconds."""
+"""Durations as people write them: `80ms`, `30 s`, `5m`, or a number of seconds."""
 
 import math
 import re
@@ -9,10 +9,12 @@ from tenfold.cluster.errors import invalid
 Duration = float | str | timedelta
 
 SECONDS_PER_UNIT = {"w": 604_800.0, "d": 86_400.0, "h": 3600.0, "m": 60.0, "s": 1.0, "ms": 0.001}
+SECONDS_PER_PRINTED_UNIT = {"days": 86_400.0, "min": 60.0, "µs": 1e-6}
+"""Further units, so that a duration can be typed as reports and the dashboard print it."""
 UNIT_NAMES = {"d": "days", "ms": "milliseconds"}
 UNIT_PAIRS = (("days", 86_400, "h", 3600), ("h", 3600, "min", 60), ("min", 60, "s", 1))
 """The two units in which a long duration is shown, each with its seconds."""
-DURATION_PATTERN = re.compile(r"([+-]?(?:\d+\.?\d*|\.\d+))(ms|s|m|h|d|w)?")
+DURATION_PATTERN = re.compile(r"([+-]?(?:\d+\.?\d*|\.\d+))(?: ?(µs|ms|s|min|m|h|days|d|w))?")
 NOT_A_DURATION = "is not a duration; use seconds, or a number with the unit ms, s, m, h, d or w"
 
 
@@ -26,7 +28,7 @@ def to_seconds(field: str, duration: Duration) -> float:
     if match is None:
         raise invalid(field, f"{duration!r} {NOT_A_DURATION}")
     number, unit = match.groups()
-    return float(number) * SECONDS_PER_UNIT[unit or "s"]
+    return float(number) * (SECONDS_PER_UNIT | SECONDS_PER_PRINTED_UNIT)[unit or "s"]
 
 
 def require_unit(field: str, duration: Duration, usual_unit: str = "ms") -> None:

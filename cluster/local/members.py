@@ -58,7 +58,13 @@ class MemberOperations(PlacementOperations):
         If the cluster is not available, this raises Unavailable or DeadlineExceeded and starts nothing. It also raises
         DeadlineExceeded if the nodes have not joined after `timeout_s` seconds; they then keep trying.
         """
-        await self.driver_status(LEADER_TIMEOUT_S)  # Fail early if the metadata shard has no leader.
+        try:
+            await self.driver_status(LEADER_TIMEOUT_S)
+        except TenfoldError as error:
+            if error.code is not Code.DEADLINE_EXCEEDED:
+                raise
+            problem = f"no node was added, because the metadata shard had no leader for {LEADER_TIMEOUT_S:g} s"
+            raise TenfoldError(error.code, f"{problem}; `tenfold status` says why") from error
         shard_map = await self.fetch_shard_map()
         used_names = {member.node for member in shard_map.members} | set(shard_map.removed)
         added = await self.launcher.enlist(count, zones, used_names)  # Allocates names, ports and directories.

@@ -8,7 +8,7 @@ from tenfold.cluster.formats.counts import join_names
 from tenfold.cluster.grouping import group_by_key
 from tenfold.cluster.handle import READY_TIMEOUT_S, ClusterHandle, NodeStatus, ready_poll_s
 from tenfold.cluster.local.launcher import Condition
-from tenfold.cluster.local.replica_troubles import shards_without_majority
+from tenfold.cluster.local.replica_troubles import find_possible_leaders
 from tenfold.proto.gen.node_pb2 import StatusReply
 
 ANSWER_PATIENCE_S = 5.0
@@ -55,7 +55,8 @@ async def wait_for_protocols(
 
 async def wait_after_restart(cluster: ClusterHandle, nodes: Collection[str]) -> bool:
     """Run `wait_for_protocols` and return True, or return False at once if a shard lacks the majority they need."""
-    if shards_without_majority(await cluster.shard_map(), await cluster.status(ANSWER_PATIENCE_S)):
+    # Broken links are ignored, because nodes that have just started may still be connecting.
+    if not all(find_possible_leaders(await cluster.shard_map(), await cluster.status(ANSWER_PATIENCE_S)).values()):
         return False
     await wait_for_protocols(cluster, nodes)
     return True

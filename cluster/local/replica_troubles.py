@@ -6,9 +6,11 @@ node's process and on the nodes' replies. cluster/membership/contact.py decides 
 
 from collections.abc import Sequence
 
+from tenfold.cluster.formats.counts import join_names
 from tenfold.cluster.handle import NodeStatus
 from tenfold.cluster.local.launcher import Condition
-from tenfold.cluster.status_table import cut_off_nodes
+from tenfold.cluster.membership.contact import FULL_CONTACT, Contact
+from tenfold.cluster.membership.health import reaches_majority
 from tenfold.proto.gen import meta_pb2
 
 CUT_OFF = "is cut off"
@@ -17,18 +19,22 @@ UNHEALTHY = "is unhealthy"
 MAY_VOTE = ("", SILENT, UNHEALTHY)
 
 
-def replica_troubles(shard_map: meta_pb2.ShardMap, statuses: Sequence[NodeStatus]) -> dict[int, dict[str, str]]:
+def replica_troubles(
+    shard_map: meta_pb2.ShardMap, statuses: Sequence[NodeStatus], contact: Contact
+) -> dict[int, dict[str, str]]:
     """Return, for each shard, the trouble of each replica that has any, by node."""
-    cut_off = cut_off_nodes(statuses)
     by_node = {status.node: status for status in statuses}
     troubles: dict[int, dict[str, str]] = {}
     for shard in shard_map.shards:
         nodes = sorted({replica.node for replica in shard.replicas})
         troubles[shard.id] = {}
         for node in nodes:
-            is_cut_off = any(peer in nodes for peer in cut_off.get(node, ()))
-            if trouble := CUT_OFF if is_cut_off else _find_trouble(by_node.get(node), shard.id):
+            if any(peer in nodes for peer in contact.cut_off.get(node, ())):
+                troubles[shard.id][node] = CUT_OFF
+            elif trouble := _find_trouble(by_node.get(node), shard.id):
                 troubles[shard.id][node] = trouble
+            elif beyond := [peer for peer in contact.broken_links.get(node, ()) if peer in nodes]:
+                troubles[shard.id][node] = f"cannot reach {join_names(beyond)}"
     return troubles
 
 
@@ -42,15 +48,27 @@ def _find_trouble(status: NodeStatus | None, shard: int) -> str:
     return UNHEALTHY if status.reply.trouble else ""
 
 
-def shards_without_majority(shard_map: meta_pb2.ShardMap, statuses: Sequence[NodeStatus]) -> set[int]:
-    """Return the shards of whose voters at least half are known to be out of action. Silence does not count."""
+def find_possible_leaders(
+    shard_map: meta_pb2.ShardMap, statuses: Sequence[NodeStatus], contact: Contact = FULL_CONTACT
+) -> dict[int, set[str]]:
+    """Return, for each shard, the nodes that may reach a majority of its voters. A shard without any has no majority.
+
+    A node's silence counts against it only if all responding nodes have lost it too, according to `contact`.
+    """
     by_node = {status.node: status for status in statuses}
-    shards = set()
+    reports = contact.lost_peers
+    broken = {node: [peer for peer in lost if contact.is_broken(node, peer)] for node, lost in reports.items()}
+    gone = {node for node in by_node if reports and all(node in lost for lost in reports.values())}
+    possible_leaders = {}
     for shard in shard_map.shards:
-        out = {node for node, status in by_node.items() if _find_trouble(status, shard.id) not in MAY_VOTE}
+        nodes = {replica.node for replica in shard.replicas}
+        out = {node for node in nodes if node in gone or _find_trouble(by_node.get(node), shard.id) not in MAY_VOTE}
+        unheard = {node: {*out, *broken.get(node, ())} for node in nodes - out}
         staying = [replica.node for replica in shard.replicas if replica.stage == meta_pb2.Replica.VOTER]
         leaving = [replica.node for replica in shard.replicas if replica.stage == meta_pb2.Replica.LEAVING]
         # The map does not say whether a leaving replica still votes.
-        if all(2 * sum(node in out for node in voters) >= len(voters) for voters in (staying, staying + leaving)):
-            shards.add(shard.id)
-    return shards
+        voter_sets = staying, staying + leaving
+        possible_leaders[shard.id] = {
+            node for node in unheard if any(reaches_majority(node, voters, unheard) for voters in voter_sets)
+        }
+    return possible_leaders

@@ -64,6 +64,8 @@ class Sampler:
     ) -> None:
         self.shard_map = meta_pb2.ShardMap()
         """The newest shard map that any node has reported. It is empty until one has."""
+        self.statuses: dict[str, node_pb2.StatusReply] = {}
+        """The reply of each node that was up in the latest sample."""
         self._addresses = addresses
         self._timeout_s = timeout_s
         self._dial = dial
@@ -104,12 +106,12 @@ class Sampler:
         for field, tracker in self._trackers.items():
             tracked[field], events = tracker.update(time.time(), replies, unseen)
             new_events += events
-        statuses = [reply.status for reply in replies.values()]
+        self.statuses = {name: reply.status for name, reply in replies.items()}
         return Sample(
             time_s=time_s,
             epoch=self.shard_map.epoch,
             nodes=tuple(self._node_sample(node) for node in nodes),
-            shards=sample_shards(self.shard_map, statuses, traffic.by_shard),
+            shards=sample_shards(self.shard_map, self.statuses.values(), traffic.by_shard),
             protocols=traffic.by_protocol(),
             operations=traffic.by_operation(),
             events=tuple(sorted(new_events, key=lambda event: event.time_s)),

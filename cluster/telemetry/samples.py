@@ -58,7 +58,7 @@ class ReplicaSample(msgspec.Struct, frozen=True):
     """leader, follower, candidate, quarantined and so on. Empty if its node did not report it."""
     applied_index: int
     lag: int | None
-    """How many committed entries it lacks. None if neither it nor a leader reported that."""
+    """How many committed entries it lacks. None if it has answered neither the poll nor the present leader."""
 
 
 class ShardSample(msgspec.Struct, frozen=True):

@@ -43,10 +43,8 @@ def _sample_shard(
     leader = next((node for node, report in reports.items() if report.role == "leader" and report.term == term), "")
     commit_index = max((report.commit_index for report in reports.values()), default=0)
     lags = {report.replica: commit_index - report.last_index for report in reports.values()}
-    if leader:  # Its figures are from one instant, and they include the replicas whose nodes are down.
-        leading = reports[leader]
-        lags |= {peer.replica: leading.commit_index - peer.match_index for peer in leading.progress}
-        lags[leading.replica] = 0
+    if leader:
+        lags |= _find_lags(reports[leader], reports.values())
 
     replicas = []
     for replica in row.replicas:
@@ -57,3 +55,18 @@ def _sample_shard(
         lag = max(0, lags[replica.id]) if replica.id in lags else None
         replicas.append(ReplicaSample(replica.node, stage, report.role, report.applied_index, lag))
     return ShardSample(row.id, leader, term, commit_index, tuple(replicas), requests_per_s)
+
+
+def _find_lags(leader: node_pb2.ReplicaStatus, reports: Iterable[node_pb2.ReplicaStatus]) -> dict[int, int]:
+    """Return how many committed entries each replica lacks, by its ID. A replica whose lag is unknown is left out.
+
+    The leader's figures are from one instant, and include the replicas whose nodes are down. But a match index is 0
+    until the replica has answered this leader. Its own commit index then stands in, because the entries after that may
+    differ from the leader's.
+    """
+    committed = {report.replica: report.commit_index for report in reports}
+    lags = {leader.replica: 0}
+    for peer in leader.progress:
+        if peer.match_index or peer.replica in committed:
+            lags[peer.replica] = leader.commit_index - max(peer.match_index, committed.get(peer.replica, 0))
+    return lags

@@ -118,7 +118,7 @@ def film_failover(page: Page) -> Film:
     film.record(2.0)
     leader = find_busiest_leader(page)
     film.press(f"Kill {leader}")
-    film.record_until(page.get_by_text(f"Serving, with {leader} down"))
+    film.record_until(page.locator(".health").get_by_text(f"{leader} is down"))
     film.record_until(clients.get_by_text("no request is waiting"))
     film.record(4.0)
     film.press("Stop clients")

@@ -9,7 +9,7 @@ from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from tenfold.chaos.selftest.checkers.node_health import VoterSets, is_majority
-from tenfold.cluster.membership.contact import find_cut_off
+from tenfold.cluster.membership.contact import find_separated
 
 
 class ShardHealth(NamedTuple):
@@ -34,6 +34,6 @@ def assess_shard(
     possible_leaders = {node for node in working if is_majority(reachable[node], voter_sets)}
     cut_off = {node for node in working - possible_leaders if reachable[node] != working}
     if not possible_leaders:
-        cut_off &= find_cut_off(lost_peers).keys()
+        cut_off &= find_separated(lost_peers).keys()
     troubles = {node: failures.get(node, cut_off_text) for node in voters if node in failures or node in cut_off}
     return ShardHealth(bool(possible_leaders), troubles)

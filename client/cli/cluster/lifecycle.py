@@ -463,6 +463,7 @@ async def ring(
     from tenfold.client.cli.cluster.outage_view import leaderless_text
     from tenfold.client.cli.cluster.shard_rates import measure_shard_rates
     from tenfold.client.cli.cluster.status_view import RING_COLUMNS, ring_documents, ring_row
+    from tenfold.cluster.status_table import find_contact
 
     shard_map = await cluster.fetch_shard_map()  # The newest map that any node reports. It needs no quorum.
     if positions:
@@ -473,5 +474,5 @@ async def ring(
     statuses, rates = await measure_shard_rates(cluster)
     shards = ring_documents(shard_map, statuses, rates)
     rows = [ring_row(shard) for shard in shards]
-    below = "\n".join(leaderless_text(shard_map, statuses))
+    below = "\n".join(leaderless_text(shard_map, statuses, find_contact(statuses)))
     output.table({"epoch": shard_map.epoch, "shards": shards}, RING_COLUMNS, rows, below, optional=["hash range"])

@@ -8,7 +8,7 @@ from functools import cached_property
 from shlex import quote
 
 from tenfold.client.cli.cluster import status_view as view
-from tenfold.client.cli.cluster.health_line import describe_health
+from tenfold.client.cli.cluster.health import Evidence, Level, judge_health
 from tenfold.client.cli.cluster.limits_view import limits_document, limits_text
 from tenfold.client.cli.cluster.outage_view import leaderless_shards, leaderless_text
 from tenfold.client.cli.layout import lay_out_table, terminal_width
@@ -56,6 +56,9 @@ class StatusReport:
         self._driver = driver
         self._faults = faults
         self._lost = cluster.lost_shards(statuses)
+        evidence = Evidence(statuses, shard_map, cluster.settings.shards, cluster.is_local, faults, driver, self._lost)
+        self._contact = evidence.find_contact()
+        self._health = judge_health(evidence)
         self._disagreements = find_disagreements(node.reply for node in statuses)
         self._leader_count = len(current_leaders(node.reply for node in statuses if node.reply is not None))
         self._shard_count = cluster.settings.shards + 1  # including the metadata shard
@@ -87,11 +90,12 @@ class StatusReport:
             "dir": cluster.directory and str(cluster.directory),  # None if the cluster was found by its address
             "cluster_id": cluster.settings.cluster_id,
             "release": RELEASE,
+            "health": {"level": self._health.level, "summary": self._health.summary},
             "epoch": shard_map.epoch if shard_map is not None else None,
             "shards": cluster.settings.shards,
             "replication_factor": (shard_map or cluster.settings).replication_factor,
             "led": self._leader_count,  # the number of shards that have a leader
-            "leaderless": shard_map and leaderless_shards(shard_map, statuses),
+            "leaderless": shard_map and leaderless_shards(shard_map, statuses, self._contact),
             "lost_shards": [entry.shard for entry in self._lost],
             "disagreements": [entry.to_document(shard) for shard, entry in self._disagreements.items()],
             "ready": self._leader_count == self._shard_count and self._pending_reset is None and not self._lost,
@@ -104,34 +108,24 @@ class StatusReport:
             "degraded_objects": view.degraded_objects_document(statuses),
             "deliveries": view.deliveries_document(statuses),
             "limits": limits_document(statuses),
-            "nodes": [view.node_document(node, self._members.get(node.node), statuses) for node in statuses],
+            "nodes": [
+                view.node_document(node, self._members.get(node.node), statuses, self._contact) for node in statuses
+            ],
         }
 
     def text(self, *, verbose: bool) -> str:
         """Return the line of health, the table of nodes, the problems and the cluster's setup."""
         cluster, statuses = self._cluster, self._statuses
-        if cluster.is_local and not any(node.pid for node in statuses):
-            headline = (
-                f"down: no node is running; start the cluster with `tenfold up --dir {quote(str(cluster.directory))}`"
-            )
+        headline = f"{self._health.level}: {self._health.summary}"
+        if self._health.level is Level.DOWN:
+            headline += f"; start the cluster with `tenfold up --dir {quote(str(cluster.directory))}`"
             problems = []
         else:
-            headline, problems = self._describe_health(), self._list_problems(verbose=verbose)
-        rows = [view.status_row(node, self._members.get(node.node), statuses) for node in statuses]
+            problems = self._list_problems(verbose=verbose)
+        rows = [view.status_row(node, self._members.get(node.node), statuses, self._contact) for node in statuses]
         table, troubles = _lay_out_nodes(rows, verbose=verbose)
         paragraphs = [[headline], [table], [*troubles, *problems], self._describe_setup(verbose=verbose)]
         return "\n\n".join("\n".join(lines) for lines in paragraphs if lines)
-
-    def _describe_health(self) -> str:
-        outages, concerns = view.list_problems(self.document)
-        return describe_health(
-            self._statuses,
-            self._shard_map,
-            self._cluster.settings.shards,
-            unusual_states=view.unusual_states(self._statuses, self._members),
-            outages=outages,
-            concerns=concerns,
-        )
 
     def _list_problems(self, *, verbose: bool) -> list[str]:
         statuses, is_local = self._statuses, self._cluster.is_local
@@ -147,7 +141,7 @@ class StatusReport:
             *view.deliveries_text(statuses),
             *limits_text(statuses, verbose=verbose),
             *view.faults_text(self._faults),
-            *(leaderless_text(self._shard_map, statuses) if self._shard_map is not None else ()),
+            *(leaderless_text(self._shard_map, statuses, self._contact) if self._shard_map is not None else ()),
             *describe_disagreements(self._disagreements),
         ]
         if self._lost:

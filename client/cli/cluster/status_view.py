@@ -24,23 +24,24 @@ from tenfold.client.cli.values import JsonObject
 from tenfold.cluster.blobs.audits import unaudited_shards
 from tenfold.cluster.blobs.redundancy import UNREADABLE_WITHOUT, UNRESTORABLE
 from tenfold.cluster.faults.handles import ActiveFault
-from tenfold.cluster.formats.counts import format_count
+from tenfold.cluster.formats.counts import format_count, join_names
 from tenfold.cluster.handle import NodeStatus
 from tenfold.cluster.local.launcher import Condition
 from tenfold.cluster.local.moves import move_text
 from tenfold.cluster.local.node_client import current_leaders
 from tenfold.cluster.local.replica_troubles import CUT_OFF, replica_troubles
 from tenfold.cluster.local.reset import find_reset_obstacle
+from tenfold.cluster.membership.contact import FULL_CONTACT, Contact
 from tenfold.cluster.membership.state import MemberState, state_of
 from tenfold.cluster.protocols import PROTOCOLS, ProtocolSettings
-from tenfold.cluster.releases import RELEASE, describe_release
+from tenfold.cluster.releases import describe_release
 from tenfold.cluster.ring.leaders import preferred_voters
 from tenfold.cluster.ring.placement import Planner
 from tenfold.cluster.ring.ring import hash_range
 from tenfold.cluster.ring.shard_map import data_shards, staying_replicas
 from tenfold.cluster.ring.zones import critical_zones, zones_of
 from tenfold.cluster.status_table import NO_VALUE as NO_VALUE
-from tenfold.cluster.status_table import cut_off_nodes, describe_state
+from tenfold.cluster.status_table import describe_state, find_contact
 from tenfold.cluster.telemetry.deliveries import describe_deliveries, list_backlogs, list_discarded
 from tenfold.cluster.telemetry.shards import ShardRates
 from tenfold.cluster.topology import Topology
@@ -101,10 +102,11 @@ def member_states(shard_map: meta_pb2.ShardMap) -> dict[str, str]:
     return {member.node: state_of(member).label for member in shard_map.members}
 
 
-def _catch_up_documents(node: str, statuses: Sequence[NodeStatus]) -> JsonObject:
+def _catch_up_documents(node: str, statuses: Sequence[NodeStatus], contact: Contact) -> JsonObject:
     """Return, by shard, the replicas of `node` that are catching up according to their leaders in `statuses`.
 
     Each entry has the `phase`, a CatchUpPhase, and `slows_writes`, which says whether the shard's writes are slowed.
+    A leader's report across a broken link is left out, because it says nothing about the replica.
     """
     replies = {status.node: status.reply for status in statuses if status.reply is not None}
     documents: JsonObject = {}
@@ -112,19 +114,21 @@ def _catch_up_documents(node: str, statuses: Sequence[NodeStatus]) -> JsonObject
         replica = _find_replica(replies[leader].replicas, shard)
         assert replica is not None  # The node counts as the leader because it reports this replica.
         for progress in replica.progress:
-            if progress.node == node and progress.catch_up:
+            if progress.node == node and progress.catch_up and not contact.is_broken(node, leader):
                 documents[str(shard)] = {"phase": progress.catch_up, "slows_writes": progress.slows_writes}
     return documents
 
 
 def node_document(
-    status: NodeStatus, member_state: str | None = None, all_statuses: Sequence[NodeStatus] = ()
+    status: NodeStatus,
+    member_state: str | None = None,
+    all_statuses: Sequence[NodeStatus] = (),
+    contact: Contact = FULL_CONTACT,
 ) -> JsonObject:
     """Return one node of `status --json`. A node that did not respond has only the first few fields.
 
     `member_state` is the node's membership state in the shard map, or None if that is unknown. `all_statuses` holds the
-    statuses of all nodes, because only a shard's leader knows which replicas are catching up, and only
-    its peers know that a node is cut off.
+    statuses of all nodes, because only a shard's leader knows which replicas are catching up.
 
     In the result, `state` describes the node's process, `incarnation` grows with every start of the node, and `epoch`
     is the version of the shard map that the node knows.
@@ -138,7 +142,7 @@ def node_document(
         "pid": status.pid,
         "metrics_url": status.metrics_url or None,
     }
-    cut_off_from = cut_off_nodes(all_statuses).get(status.node, [])
+    cut_off_from = contact.cut_off.get(status.node, [])
     if status.reply is not None and status.reply.counters.get("disk_full"):
         document["trouble"] = DISK_FULL
     elif status.reply is not None and status.reply.lost:
@@ -164,11 +168,12 @@ def node_document(
             "replicas": [replica.shard for replica in reply.replicas],
             "quarantined": {str(replica.shard): replica.quarantine for replica in reply.replicas if replica.quarantine},
             "unusable": {str(replica.shard): replica.unusable for replica in reply.replicas if replica.unusable},
-            "catching_up": _catch_up_documents(status.node, all_statuses),
+            "catching_up": _catch_up_documents(status.node, all_statuses, contact),
             "protocol_failures": dict(sorted(reply.protocol_failures.items())),
             "awaited_protocols": list(reply.awaited_protocols),
             "peers_up": list(reply.peers_up),
             "cut_off_from": cut_off_from,
+            "broken_links": contact.broken_links.get(status.node, []),
             "log_bytes": reply.log_bytes,
             "resident_bytes": reply.resident_bytes,
             "cpu_seconds": reply.cpu_seconds,
@@ -193,35 +198,29 @@ def stalls_text(statuses: Iterable[NodeStatus]) -> list[str]:
     ]
 
 
-def node_state(status: NodeStatus, member_state: str | None, all_statuses: Sequence[NodeStatus]) -> str:
+def node_state(status: NodeStatus, member_state: str | None, contact: Contact) -> str:
     """Return one word for both the node's process and its membership. The parameters are those of `node_document`."""
-    state = describe_state(status, all_statuses)
+    state = describe_state(status, contact)
     if state != Condition.RUNNING or member_state in (None, MemberState.UP.label):
         return state
-    return MemberState.SUSPECT.label if member_state == MemberState.DOWN.label else str(member_state)
-
-
-def unusual_states(statuses: Sequence[NodeStatus], members: Mapping[str, str]) -> dict[str, str]:
-    """Return what follows "is" in a sentence about each node that is not well. `members` is as in `member_states`."""
-    states = {}
-    for status in statuses:
-        if (state := node_state(status, members.get(status.node), statuses)) != Condition.RUNNING:
-            states[status.node] = state
-        elif _describe_trouble(node := node_document(status, None, statuses)):
-            is_only_behind = "trouble" not in node and not node["quarantined"] and not node["unusable"]
-            states[status.node] = "catching up" if is_only_behind else "unhealthy"
-    return states
+    if member_state not in (MemberState.SUSPECT.label, MemberState.DOWN.label):
+        return str(member_state)
+    # The shard map has the view of the metadata leader, which may be at the other end of a broken link.
+    return state if status.node in contact.broken_links else MemberState.SUSPECT.label
 
 
 def status_row(
-    status: NodeStatus, member_state: str | None = None, all_statuses: Sequence[NodeStatus] = ()
+    status: NodeStatus,
+    member_state: str | None = None,
+    all_statuses: Sequence[NodeStatus] = (),
+    contact: Contact = FULL_CONTACT,
 ) -> list[object]:
     """Return a node's cells for STATUS_COLUMNS. The parameters are those of `node_document`."""
     process_cells: list[object] = [
         status.node,
         status.zone or NO_VALUE,
         status.address,
-        node_state(status, member_state, all_statuses),
+        node_state(status, member_state, contact),
         # The shard map lists a node as up until it has been missed for a while, which takes a majority.
         member_state if member_state and (status.reply or member_state != MemberState.UP.label) else NO_VALUE,
         status.pid or NO_VALUE,
@@ -229,7 +228,7 @@ def status_row(
     if status.reply is None:
         reply_columns = STATUS_COLUMNS[len(process_cells) : STATUS_COLUMNS.index("trouble")]
         return [*process_cells, *(NO_VALUE for _ in reply_columns), status.trouble]
-    node = node_document(status, member_state, all_statuses)
+    node = node_document(status, member_state, all_statuses, contact)
     return [
         *process_cells,
         len(node["leads"]),
@@ -261,6 +260,8 @@ def _describe_trouble(node: JsonObject) -> str:
         remark = " (writes are slowed)" if catch_up["slows_writes"] else ""
         add_problem(shard, f": {text}{remark}")
     problems = [node["trouble"]] if "trouble" in node else []
+    if node["broken_links"]:
+        problems.append(f"cannot reach {join_names(node['broken_links'])}")
     problems += [", ".join(shards) + problem for problem, shards in shards_by_problem.items()]
     return "; ".join(problems)
 
@@ -384,30 +385,6 @@ def deliveries_text(statuses: Sequence[NodeStatus]) -> list[str]:
     return lines
 
 
-def list_problems(document: JsonObject) -> tuple[list[str], list[str]]:
-    """Return clauses about what in `status --json` stops requests, and about what needs attention."""
-    objects, faults, backlogs = document["degraded_objects"], document["faults"], document["deliveries"]["backlogs"]
-    outages = {
-        "a reset is pending": document["pending_reset"],
-        f"{format_count(len(document['lost_shards']), 'shard')} cannot heal": document["lost_shards"],
-    }
-    failed = sorted({protocol for node in document["nodes"] for protocol in node.get("protocol_failures", ())})
-    awaited = sorted({protocol for node in document["nodes"] for protocol in node.get("awaited_protocols", ())})
-    concerns = {
-        f"{', '.join(failed)} failed to start": failed,
-        f"{', '.join(awaited)} {'are' if awaited[1:] else 'is'} still starting": awaited,
-        "releases differ": any(node.get("release", RELEASE) != RELEASE for node in document["nodes"]),
-        "replicas disagree": document["disagreements"],
-        f"{format_count(objects['unreadable'], 'object is', 'objects are')} unreadable": objects["unreadable"],
-        "objects have reduced redundancy": objects["count"] > objects["unreadable"],
-        "blobs await an audit": objects["unaudited_shards"],
-        "replica moves are blocked": document["stuck"],
-        "deliveries are overdue": backlogs,
-        f"{format_count(len(faults), 'fault is', 'faults are')} injected": faults,
-    }
-    return [text for text, found in outages.items() if found], [text for text, found in concerns.items() if found]
-
-
 def faults_text(faults: Sequence[ActiveFault]) -> list[str]:
     """Return lines about the injected faults, if there are any. A hit is one time that a fault took effect."""
     lines = ["injected faults (`tenfold heal` removes them):"] if faults else []
@@ -419,13 +396,21 @@ def faults_text(faults: Sequence[ActiveFault]) -> list[str]:
 
 def idle_text(shard_map: meta_pb2.ShardMap, driver: node_pb2.DriverStatusReply | None) -> list[str]:
     """Return the hints of `shortfall_text` about nodes that lack much, unless replicas are moving already."""
-    if driver is None or driver.rebalancing or driver.moving or driver.waiting:
-        return []
-    return shortfall_text(shard_map, SHORTFALL_SHOWN_MIN)
+    return shortfall_text(shard_map, SHORTFALL_SHOWN_MIN) if is_driver_idle(driver) else []
+
+
+def is_driver_idle(driver: node_pb2.DriverStatusReply | None) -> bool:
+    """Return whether it is known that no replica is moving or about to move."""
+    return driver is not None and not (driver.rebalancing or driver.moving or driver.waiting)
 
 
 def shortfall_text(shard_map: meta_pb2.ShardMap, shortfall_min: int = 1) -> list[str]:
-    """Return hints about the nodes that a rebalance would give their first replica, or `shortfall_min` more.
+    """Return the clauses of `find_shortfalls`, each with the remedy."""
+    return [f"{line}; run `tenfold rebalance` to move some there" for line in find_shortfalls(shard_map, shortfall_min)]
+
+
+def find_shortfalls(shard_map: meta_pb2.ShardMap, shortfall_min: int) -> list[str]:
+    """Return clauses about the nodes that a rebalance would give their first replica, or `shortfall_min` more.
 
     Such a node is new, or came back after its replicas had been rebuilt elsewhere. Moves in progress count as done.
     """
@@ -442,7 +427,7 @@ def shortfall_text(shard_map: meta_pb2.ShardMap, shortfall_min: int = 1) -> list
     ]
     if empty := [node for node in up_nodes if not held[node] and gains[node] > 0]:
         lines.append(f"{', '.join(empty)} {'holds' if len(empty) == 1 else 'hold'} no replicas")
-    return [f"{line}; run `tenfold rebalance` to move some there" for line in lines]
+    return lines
 
 
 def zones_text(shard_map: meta_pb2.ShardMap) -> list[str]:
@@ -540,7 +525,7 @@ def ring_documents(shard_map: meta_pb2.ShardMap, statuses: Sequence[NodeStatus],
     """
     replies = {status.node: status.reply for status in statuses if status.reply is not None}
     leader_by_shard = current_leaders(replies.values())
-    troubles = replica_troubles(shard_map, statuses)
+    troubles = replica_troubles(shard_map, statuses, find_contact(statuses))
     return [
         _shard_document(shard_map, shard, leader_by_shard.get(shard.id), replies)
         | {"requests_per_s": round(rates[shard.id], 1), "trouble": troubles[shard.id]}

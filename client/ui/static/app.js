@@ -1,7 +1,6 @@
 // The page's frame: the tabs, the cluster's health, and the result of the latest action. Start reading here.
 
 import { badge, commandLine, emptyState } from "./components.js";
-import { clusterHealth } from "./health.js";
 import { h, render } from "./render.js";
 import { currentRoute } from "./route.js";
 import { follow, redraw, store } from "./store.js";
@@ -24,6 +23,13 @@ const VIEWS = [
 ];
 const TOAST_SHOWN_S = { running: Infinity, done: 6, failed: 20 };
 const OUTCOME_TONES = { running: "muted", done: "good", failed: "bad" };
+const HEALTH_TONES = { healthy: "good", degraded: "warning", unavailable: "bad", down: "bad", unknown: "muted" };
+
+/** Return the server's judgement, which is that of `tenfold status`, unless the page has no current one. */
+function currentHealth() {
+  if (!store.connected) return { level: "unknown", summary: "the dashboard's server does not answer" };
+  return store.cluster?.health ?? { level: "unknown", summary: "connecting" };
+}
 
 function header(current, health) {
   const tabs = VIEWS.map((view) =>
@@ -34,7 +40,13 @@ function header(current, health) {
     { class: "top" },
     h("h1", { class: "brand" }, "Tenfold"),
     h("nav", { "aria-label": "Views" }, tabs),
-    h("span", { class: "health", role: "status" }, badge(health.text, health.tone)),
+    h(
+      "div",
+      { class: "health", role: "status" },
+      badge(health.level, HEALTH_TONES[health.level]),
+      " ",
+      h("span", { class: "summary" }, health.summary),
+    ),
   );
 }
 
@@ -69,8 +81,8 @@ function draw() {
   if (document.hidden) return;
   const route = currentRoute();
   const view = VIEWS.find((candidate) => candidate.name === route.view) ?? VIEWS[0];
-  const health = clusterHealth();
-  document.title = `${health.text} · Tenfold`;
+  const health = currentHealth();
+  document.title = `${health.level} · Tenfold`;
   render(
     document.getElementById("app"),
     header(view, health),

@@ -1,9 +1,9 @@
 // The building blocks of all views.
 
 import { formatClock, toneClass } from "./charts.js";
-import { nodeTone, shardName } from "./health.js";
+import { nodeTone, shardName } from "./labels.js";
 import { h } from "./render.js";
-import { isRunning, runAction, store } from "./store.js";
+import { acceptPress, isResting, isRunning, runAction, store } from "./store.js";
 
 // Each tone has a shape, so that no state depends on colour alone. The paths fit a box of 10 by 10.
 const TONE_SHAPES = {
@@ -12,14 +12,7 @@ const TONE_SHAPES = {
   bad: "M2 .5l3 3l3 -3l1.5 1.5l-3 3l3 3l-1.5 1.5l-3 -3l-3 3l-1.5 -1.5l3 -3l-3 -3z",
   muted: "M1 4h8v2h-8z",
 };
-const STATUS_TONES = {
-  up: "good",
-  starting: "warning",
-  unresponsive: "warning",
-  refusing: "warning",
-  paused: "warning",
-  down: "bad",
-};
+const STATE_TONES = { up: "good", down: "bad", "cut off": "bad" }; // Any other state is a warning.
 const COPIED_SHOWN_MS = 1200;
 
 const charts = new WeakMap(); // the chart that each container element holds
@@ -44,8 +37,13 @@ export function refusalBanner() {
   return h("p", { class: "banner tone-warning", role: "status" }, text);
 }
 
+/** Return the state of a node in a word or two, such as "up" or "cut off". */
+export function nodeState(node) {
+  return store.cluster.health.unusual_states[node.name] ?? node.status;
+}
+
 export function statusBadge(node) {
-  return node.is_cut_off ? badge("cut off", "bad") : badge(node.status, STATUS_TONES[node.status]);
+  return badge(nodeState(node), STATE_TONES[nodeState(node)] ?? "warning");
 }
 
 export function nodeName(name) {
@@ -63,15 +61,16 @@ export function card({ title, aside, className = "" }, ...children) {
   return h("section", { class: `card ${className}`, "aria-label": title }, header, ...children);
 }
 
-/** A button that runs an action of the server. It stays focusable while the action runs. */
-export function actionButton(button, { className = "", subject = "", isDisabled = false } = {}) {
+/** A button that runs an action of the server. It stays focusable while the action runs. See `acceptPress`. */
+export function actionButton(button, { className = "", subject = "", group = subject, isDisabled = false } = {}) {
+  group ||= button.label;
   const attributes = {
     type: "button",
     class: `button ${className}`,
     title: button.command || null,
     "aria-label": subject ? `${button.label} ${subject}` : null,
-    "aria-disabled": isDisabled || isRunning(button.command) ? "true" : null,
-    onclick: isDisabled ? null : () => runAction(button),
+    "aria-disabled": isDisabled || isResting(group) || isRunning(button.command) ? "true" : null,
+    onclick: isDisabled ? null : () => acceptPress(group) && runAction(button),
   };
   return h("button", attributes, button.label);
 }

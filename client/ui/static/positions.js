@@ -2,7 +2,7 @@
 
 import { get } from "./api.js";
 import { toneClass } from "./charts.js";
-import { METADATA_SHARD, nodeTone, shardName } from "./health.js";
+import { METADATA_SHARD, nodeTone, shardName } from "./labels.js";
 import { h } from "./render.js";
 import { redraw, store } from "./store.js";
 

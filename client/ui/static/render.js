@@ -51,13 +51,23 @@ function updateChildren(parent, children, hooks) {
   }
   // Old nodes go first, so that the others need not move. An element that moves loses the focus.
   const kept = new Set(current.map((child) => child.node));
-  for (const child of previous) if (!kept.has(child.node)) child.node.remove();
+  for (const child of previous) if (!kept.has(child.node)) removeNode(child.node);
   let next = parent.firstChild;
   for (const child of current) {
     if (child.node === next) next = next.nextSibling;
     else parent.insertBefore(child.node, next);
   }
   childrenOf.set(parent, current);
+}
+
+/** Remove a node. If it has the focus, its parent takes that over, so that the keyboard stays where it was. */
+function removeNode(node) {
+  const parent = node.parentElement;
+  const hasFocus = node.contains(document.activeElement);
+  node.remove();
+  if (!hasFocus) return;
+  if (parent.tabIndex < 0) parent.tabIndex = -1;
+  parent.focus({ preventScroll: true });
 }
 
 function createNode(parent, tag) {

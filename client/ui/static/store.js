@@ -7,6 +7,7 @@ const EVENTS_MAX = 1000;
 const ACTIVITY_MAX = 30;
 const RETRY_MS = 1000;
 const MOVE_SHOWN_S = 12;
+const DOUBLE_CLICK_MS = 600;
 
 export const store = {
   setup: null, // the reply to /api/setup
@@ -24,6 +25,7 @@ export const store = {
 let onChange = () => {};
 let sequence = 0;
 let lastId = 0;
+const restingGroups = new Set();
 
 /** Draw the page again. Views call this after they have changed their own state. */
 export function redraw() {
@@ -33,6 +35,11 @@ export function redraw() {
 /** Return the server's time at the latest sample, in seconds. */
 export function latestTime() {
   return store.points.at(-1)?.time_s ?? Date.now() / 1000;
+}
+
+/** Return what the page's own clients report about each shard that leaves their requests unanswered. */
+export function stalledShards() {
+  return (store.clients.phase !== "stopped" && store.clients.figures?.stalled) || [];
 }
 
 /** Poll the server without end, and call `listener` after every change of the store. */
@@ -95,6 +102,25 @@ function recordMoves(oldShards, newShards) {
       if (latestTime() - earlier.time > MOVE_SHOWN_S) store.moves.delete(shard.shard);
     }
   }
+}
+
+/** Return whether a group of buttons ignores presses, because one of them has just been pressed. */
+export function isResting(group) {
+  return restingGroups.has(group);
+}
+
+/**
+ * Return whether a press counts, which the second of a double click does not. A group has the buttons that can take
+ * each other's place, such as a node's Kill and Start.
+ */
+export function acceptPress(group) {
+  if (isResting(group)) return false;
+  restingGroups.add(group);
+  setTimeout(() => {
+    restingGroups.delete(group);
+    redraw();
+  }, DOUBLE_CLICK_MS);
+  return true;
 }
 
 export function isRunning(command) {

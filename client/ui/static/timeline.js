@@ -1,6 +1,6 @@
 // Turns the history in the store into the series, bands, marks and lanes of charts.
 
-import { nodeTone, shardName } from "./health.js";
+import { nodeTone, shardName } from "./labels.js";
 import { latestTime, store } from "./store.js";
 
 export const NO_LEADER = { label: "no leader", tone: "bad", dashed: true };

@@ -1,5 +1,6 @@
 """What `status`, `ring` and `heal` say about an outage, on a real `LocalCluster` in virtual time."""
 
+import asyncio
 import json
 import re
 
@@ -103,6 +104,32 @@ def test_status_begins_with_the_health_and_shows_no_node_as_both_down_and_up(tmp
         )
         await cluster.heal()
         assert len(await cluster.leaders()) == 3 and all(status.reply for status in await cluster.status())
+
+    run_on_cluster(tmp_path, scenario, nodes=3, shards=2)
+
+
+def test_status_names_a_broken_link_and_the_majority_that_it_costs_with_a_dead_node(tmp_path, capsys):
+    async def scenario(host, cluster):
+        async def read_status():
+            await lifecycle.status(cluster, Output(json_wanted=True))
+            return json.loads(capsys.readouterr().out)
+
+        async def is_noticed():
+            return (await read_status())["health"]["level"] != "healthy"
+
+        host.simulation.network.block("n1", "n2")
+        host.simulation.network.block("n2", "n1")
+        await poll_until(is_noticed, 30, "the nodes lose each other")
+        await asyncio.sleep(10)  # The shard map may record a suspicion, and a leader a follower without progress.
+        status = await read_status()
+        assert status["health"]["summary"] == "the link between n1 and n2 is broken; every shard has a leader"
+        assert [node["broken_links"] for node in status["nodes"]] == [["n2"], ["n1"], []]
+        text = await shown(lifecycle.status, cluster)
+        assert "n1: cannot reach n2" in text and "cut off" not in text and "suspect" not in text
+
+        await cluster.kill("n3")
+        summary = (await read_status())["health"]["summary"]
+        assert summary.endswith("have no majority; n3 is down; the link between n1 and n2 is broken")
 
     run_on_cluster(tmp_path, scenario, nodes=3, shards=2)
 

@@ -6,7 +6,7 @@ import pytest
 
 from tenfold.client.core.outage import Observations
 from tenfold.cluster.errors import Code, TenfoldError
-from tenfold.cluster.membership.contact import find_cut_off
+from tenfold.cluster.membership.contact import find_separated
 from tests.node.cluster_world import ClusterWorld
 from tests.refused import refused
 
@@ -25,7 +25,7 @@ REFUSED = TenfoldError(Code.UNREACHABLE, "connection refused")
     ],
 )
 def test_the_smaller_side_of_a_partition_is_cut_off(lost_peers, cut_off):
-    assert find_cut_off(lost_peers) == cut_off
+    assert find_separated(lost_peers) == cut_off
 
 
 def test_each_replica_is_described_by_its_latest_observation():

@@ -69,10 +69,10 @@ def parse_command(command_line):
 
 
 @contextmanager
-def running_dashboard(directory, nodes, shards):
+def running_dashboard(directory, nodes, shards, *options):
     """Start a cluster and its dashboard. Afterwards, check that Ctrl-C ends the dashboard cleanly."""
     with (
-        running_cluster(nodes, directory, "--shards", shards),
+        running_cluster(nodes, directory, "--shards", shards, *options),
         start_command("ui", "--no-open", "--dir", directory, cwd=directory.parent) as process,
     ):
         yield RunningDashboard(read_line(process).strip(), directory, process.pid)

@@ -10,16 +10,17 @@ from playwright.sync_api import expect
 from tenfold import LocalCluster, SyncClient
 from tests.browser import browser, page  # noqa: F401  # They are fixtures.
 from tests.client.ui.dashboard_world import MARKUP, make_dead_letter, parse_command, running_dashboard
-from tests.process.command import LIMIT_S, run_json, wait_until
+from tests.process.command import LIMIT_S, read_line, run_json, start_command, wait_until
 
 pytestmark = pytest.mark.long
 
 SHARDS = 3
+OPTIONS = ("--zones", "a,b,c")
 
 
 @pytest.fixture(scope="module")
 def dashboard(browser, tmp_path_factory):  # noqa: F811  # Without a browser, no cluster is started.
-    with running_dashboard(tmp_path_factory.mktemp("page") / "cluster", nodes=3, shards=SHARDS) as running:
+    with running_dashboard(tmp_path_factory.mktemp("page") / "cluster", 3, SHARDS, *OPTIONS) as running:
         yield running
 
 
@@ -27,7 +28,7 @@ def dashboard(browser, tmp_path_factory):  # noqa: F811  # Without a browser, no
 def ui(page, dashboard):  # noqa: F811  # The name of the fixture.
     """The page of a healthy cluster."""
     page.goto(dashboard.url)
-    expect_health(page, "Healthy")
+    expect_health(page, "healthy")
     yield page
     dashboard.call("actions", {"action": "heal"})
 
@@ -39,7 +40,7 @@ def client(dashboard):
 
 
 def expect_health(ui, text):
-    expect(ui.locator(".health")).to_contain_text(text)
+    expect(ui.locator(".health")).to_contain_text(re.compile(rf"\b{text}"))
 
 
 def press(ui, name):
@@ -93,7 +94,7 @@ def test_killing_a_node_shows_new_leaders(ui, dashboard):
 
     open_view(ui, "Cluster")
     press(ui, f"Start {victim}")
-    expect_health(ui, "Healthy")
+    expect_health(ui, "healthy")
 
 
 def test_a_node_that_is_cut_off_looks_cut_off_until_it_is_reconnected_or_healed(ui):
@@ -102,24 +103,131 @@ def test_a_node_that_is_cut_off_looks_cut_off_until_it_is_reconnected_or_healed(
         press(ui, "Partition n2")
         expect(ui.get_by_label("Latest action")).to_contain_text("tenfold fault partition n2")
         expect(node.locator(".badge")).to_have_text("cut off")
-        expect_health(ui, "Serving, with n2 cut off")
+        expect_health(ui, "degraded n2 is cut off; 1 fault is injected; every shard has a leader")
         press(ui, undo)
-        expect_health(ui, "Healthy")
+        expect_health(ui, "healthy")
         expect(node.locator(".badge")).to_have_text("up")
 
 
 def expect_no_clipping(ui):
     clipped = "boxes => boxes.filter(box => box.scrollWidth > box.clientWidth).map(box => box.outerHTML.slice(0, 80))"
-    boxes = "html, .clients, .client-figures > div, .clients td, .placement .scroll, .grid td"
+    boxes = "html, .clients, .client-figures > div, .clients td, .placement .scroll, .grid td, .halves .scroll"
     assert ui.locator(boxes).evaluate_all(clipped) == []
 
 
+def expect_the_health_of_status(ui, dashboard, text):
+    expect(ui.locator(".health")).to_have_text(text)
+    wait_until(lambda: " ".join(run_json(dashboard.directory, "status")["health"].values()) == text, "`status` differs")
+
+
+def expect_states(ui, *states):
+    expect(ui.locator(".node .badge")).to_have_text(list(states))
+
+
+def test_a_broken_link_is_named_and_no_node_is_cut_off(ui, dashboard):
+    link = {"kind": "partition", "target": "n1", "duration": "10 min", "arguments": {"peers": "n2"}}
+    dashboard.call("actions", {"action": "inject-fault", **link})
+    health = "degraded the link between n1 and n2 is broken; 1 fault is injected; every shard has a leader"
+    expect_the_health_of_status(ui, dashboard, health)
+    expect_states(ui, "up", "up", "up")
+    expect(ui.get_by_label("Node n2", exact=True)).to_contain_text("cannot reach n1")
+
+
+def test_a_partition_leaves_a_small_lag_and_with_a_dead_node_no_majority(ui, dashboard, client):
+    for number in range(20 * SHARDS):
+        client.kv.put(f"lag/{number}", "entry")
+    isolated = ui.locator("tbody tr:last-child td:has(.chip.leader)").get_attribute("data-node")
+    dead, untouched = sorted({"n1", "n2", "n3"} - {isolated})
+    press(ui, f"Partition {isolated}")
+    expect_health(ui, f"{isolated} is cut off; 1 fault is injected; every shard has a leader")
+    expect(ui.locator(f".grid tbody tr:last-child td[data-node={isolated}] .lag")).to_have_text(re.compile(r"^−[1-3]$"))
+
+    press(ui, f"Kill {dead}")
+    causes = "; ".join(sorted([f"{dead} is down", f"{isolated} is cut off"]))
+    outage = f"{SHARDS} of {SHARDS} shards and the metadata shard have no majority"
+    expect_the_health_of_status(ui, dashboard, f"unavailable {outage}; {causes}; 1 fault is injected")
+    expect(ui.get_by_label(f"Node {untouched}", exact=True).locator(".badge")).to_have_text("up")
+    expect(ui.locator(".shard-state")).to_have_text(["no majority"] * (SHARDS + 1))
+    expect_no_clipping(ui)
+    press(ui, "Add node")
+    expect(ui.get_by_label("Latest action")).to_contain_text("no node was added, because the metadata shard had no")
+
+
+def test_a_double_click_counts_once(ui):
+    """The second click is sent as soon as the page has changed. The page's clock stands still meanwhile."""
+    ui.clock.install()
+    ui.reload()
+    expect_health(ui, "healthy")
+    ui.clock.pause_at(ui.evaluate("Date.now()") / 1000 + 60)
+    press(ui, "Kill n2")
+    ui.get_by_role("button", name="Start n2").click(force=True)
+    open_view(ui, "Faults")
+    ui.get_by_label("Fault", exact=True).select_option("latency")
+    ui.locator("#fault-by").fill("50 ms")
+    press(ui, "Inject")
+    faults = ui.get_by_role("region", name="Active faults").locator("tbody tr")
+    expect(faults).to_contain_text(["by 50ms"])
+    commands = ui.get_by_role("region", name="Commands").get_by_role("listitem")
+    expect(commands).to_contain_text(["Injected", "Killed n2."])
+    ui.get_by_role("button", name="Inject", exact=True).click(force=True)
+
+    ui.clock.resume()
+    ui.get_by_role("button", name=re.compile("^Remove")).press("Enter")
+    expect(faults).to_have_count(0)
+    expect(commands).to_have_count(3)
+    assert ui.get_by_role("region", name="Active faults").evaluate("card => card.contains(document.activeElement)")
+
+
+CONTRAST = """chips => chips.map(chip => {
+    const canvas = new OffscreenCanvas(1, 1).getContext("2d");
+    const [dark, light] = ["color", "backgroundColor"].map(property => {
+        canvas.fillStyle = getComputedStyle(chip)[property];
+        canvas.fillRect(0, 0, 1, 1);
+        const [red, green, blue] = [...canvas.getImageData(0, 0, 1, 1).data].map(byte => byte / 255)
+            .map(share => share <= 0.04045 ? share / 12.92 : ((share + 0.055) / 1.055) ** 2.4);
+        return 0.2126 * red + 0.7152 * green + 0.0722 * blue + 0.05;
+    }).sort((a, b) => a - b);
+    return light / dark;
+})"""
+
+
+@pytest.mark.parametrize("scheme", ["light", "dark"])
+def test_the_roles_have_the_contrast_that_wcag_demands(ui, scheme):
+    ui.emulate_media(color_scheme=scheme)
+    assert min(ui.locator(".chip.leader, .chip.follower").evaluate_all(CONTRAST)) >= 4.5
+
+
+def test_a_named_credential_sees_the_same_health_until_it_is_revoked(page, dashboard, client, monkeypatch):  # noqa: F811  # The name of the fixture.
+    with monkeypatch.context() as environment:
+        environment.setenv("TENFOLD_ADDRESS", ",".join(LocalCluster.at(dashboard.directory).addresses.values()))
+        environment.setenv("TENFOLD_TOKEN", client.access.create("viewer", "read:kv").token)
+        with start_command("ui", "--no-open", cwd=dashboard.directory.parent) as process:
+            environment.undo()
+            page.goto(read_line(process).strip())
+            expect_health(page, "healthy")
+            expect(page.locator("main > .banner")).to_contain_text("cannot read the traffic and events")
+
+            link = {"kind": "partition", "target": "n1", "duration": "10m", "arguments": {"peers": "n2"}}
+            dashboard.call("actions", {"action": "inject-fault", **link})
+            expect_health(page, "degraded the link between n1 and n2 is broken;")
+            expect_states(page, "up", "up", "up")
+            dashboard.call("actions", {"action": "kill", "node": "n3"})
+            expect_health(page, "have no majority; n3 is down; the link between n1 and n2 is broken")
+            dashboard.call("actions", {"action": "heal"})
+            expect_health(page, "healthy")
+
+            client.access.revoke("viewer")
+            expect_health(page, "unknown n1, n2 and n3 refuse the dashboard's requests")
+            expect(page.locator(".shard-state")).to_have_text(["unknown"] * (SHARDS + 1))
+
+
 def test_clients_show_a_lease_running_out_and_a_killed_node(ui, client):
-    press(ui, "Start clients")
+    ui.get_by_role("button", name="Start clients").press("Enter")
     expect(ui.get_by_label("Latest action")).to_contain_text("tenfold chaos watch")
     clients = ui.get_by_role("region", name="Clients")
     lock = clients.get_by_role("group", name="Lock")
     expect(lock).to_contain_text("held by worker-")
+    expect(ui.get_by_role("button", name="Stop clients")).to_be_focused()
     press(ui, "Kill the holder")
     expect(ui.get_by_label("Latest action")).to_contain_text("Killed worker-")
     expect(lock).to_contain_text(re.compile(r"The lock came free [\d.]+ s after worker-\d was killed"))
@@ -129,6 +237,11 @@ def test_clients_show_a_lease_running_out_and_a_killed_node(ui, client):
     for width in (390, 700, 1000, 1180, 1280):
         ui.set_viewport_size({"width": width, "height": 800})
         expect_no_clipping(ui)
+
+    open_view(ui, "Traffic")
+    expect(ui.get_by_role("region", name="Operations")).to_contain_text("Worst p99")
+    expect_no_clipping(ui)
+    open_view(ui, "Cluster")
 
     press(ui, "Stop clients")
     expect(clients.get_by_label("Verdict")).to_contain_text("verdict: ok")
@@ -174,10 +287,8 @@ def test_a_banner_lists_late_deliveries_as_text_until_they_end(ui):
     expect(banner).to_have_count(0)
     ui.route("**/api/state?*", add_problems)
     expect(banner.locator(":scope > div > div")).to_have_text([*problems[:4], "and 2 more"])
-    expect_health(ui, "Serving, with undelivered messages")
     problems.clear()
     expect(banner).to_have_count(0)
-    expect_health(ui, "Healthy")
     ui.unroute_all(behavior="wait")
 
 
@@ -210,6 +321,21 @@ def test_the_pages_explain_a_write_without_a_node_and_the_election_before_it(ui,
     expect(ui.locator(".logs tbody tr", has_text=f"put {MARKUP}").last).to_contain_text("unknown")
     assert ui.evaluate("document.documentElement.scrollWidth") <= 390
     assert ui.locator("#app img").count() == 0
+
+
+def test_the_moves_of_a_key_are_told_in_their_order(ui, dashboard):
+    """The server lists the latest target first, here n4, although this shard went there first."""
+    shard = dashboard.get("locate", key="greeting")["shard"]
+    move = {"shard": shard, "hashes": [], "why": "", "state": "done", "keys": None}
+    arrivals = [
+        {"node": "n4", "summary": "", "moves": [move | {"source": "n1", "epoch": 4}]},
+        {"node": "n1", "summary": "", "moves": [move | {"source": "n2", "epoch": 7}]},
+    ]
+    ui.route("**/api/moves?*", lambda route: route.fulfill(json={"command": "", "nodes": arrivals}))
+    open_view(ui, "Moves")
+    ui.get_by_label("Find a key").fill("greeting")
+    expect(ui.get_by_label("Fate of the key")).to_contain_text(re.compile(r"from n1 to n4\. .* from n2 to n1\."))
+    ui.unroute_all(behavior="wait")
 
 
 def test_a_dead_letter_is_redriven(ui, client):
@@ -287,7 +413,7 @@ def test_the_page_works_without_a_majority_and_across_a_restart(ui, dashboard, c
     press(ui, "Pause n1")
     expect(ui.get_by_label("Node n1")).to_contain_text("paused")
     press(ui, "Kill n2")
-    expect_health(ui, f"{SHARDS} shards and the metadata without a majority")
+    expect_health(ui, f"{SHARDS} of {SHARDS} shards and the metadata shard have no majority")
     ui.get_by_label("Find a key").fill("survivor")
     expect(ui.get_by_label("Location of the key")).to_contain_text("which has no leader")
     press(ui, "Kill n1")
@@ -295,9 +421,9 @@ def test_the_page_works_without_a_majority_and_across_a_restart(ui, dashboard, c
     assert "out of date" in dashboard.browse("keys")["notice"]
 
     press(ui, "Kill n3")
-    expect_health(ui, "Cluster is stopped")
+    expect_health(ui, "down no node is running")
     press(ui, "Start all nodes")
-    expect_health(ui, "Healthy")
+    expect_health(ui, "healthy")
     open_view(ui, "Services")
     ui.get_by_label("Key prefix").fill("surv")
     expect(ui.get_by_role("cell", name="still here")).to_be_visible()
@@ -332,17 +458,17 @@ def test_a_postgres_failover_is_shown_with_the_connections_that_it_broke(ui, das
 
 @pytest.mark.extended
 def test_replicas_move_to_an_added_node(ui, client):
-    """This test comes last, because the others expect three nodes."""
+    """This test and the next come last, because the others expect three nodes."""
     for number in range(10 * SHARDS):
         client.kv.put(f"!{MARKUP}{number}", "sorts first")
     press(ui, "Add node")
     expect(ui.locator(".move", has_text="→ n4")).not_to_have_count(0)
     expect(ui.locator("td[data-node=n4] :is(.follower, .leader)")).not_to_have_count(0)
     open_view(ui, "Faults")
-    expect(ui.get_by_role("region", name="Commands")).to_contain_text("Added n4 and moved")
+    expect(ui.get_by_role("region", name="Commands")).to_contain_text("Added n4 in zone a and moved")
     open_view(ui, "Moves")
     moves = ui.get_by_role("region", name="Moved to n4").get_by_role("listitem")
-    expect(moves).to_have_count(2)
+    expect(moves).to_have_count(1)
     expect(moves.first).to_contain_text(f"had {SHARDS} replicas, and n4 had 0")
     named_nodes = re.search(r"first meets (.*), so", moves.first.inner_text())[1].split(", ")
     expect(moves.first.locator(".clockwise text")).to_contain_text(named_nodes)
@@ -350,3 +476,18 @@ def test_replicas_move_to_an_added_node(ui, client):
     assert MARKUP in key and ui.locator("#app img").count() == 0
     ui.get_by_label("Find a key").fill(key)
     expect(ui.get_by_label("Fate of the key")).to_contain_text("to n4")
+
+
+@pytest.mark.extended
+def test_a_node_whose_replicas_have_left_is_refilled_by_a_button(ui, dashboard):
+    if ui.locator(".node").count() == 3:
+        press(ui, "Add node")
+        expect(ui.get_by_label("Latest action")).to_contain_text("Added n4")
+    banner = ui.get_by_role("status", name="Uneven replicas")
+    expect(banner).to_have_count(0)
+    run_json(dashboard.directory, "node", "drain", "n4")  # A repair does the same, but only after a minute.
+    run_json(dashboard.directory, "node", "drain", "n4", "--undo")
+    expect(banner).to_contain_text("n4 holds no replicas")
+    press(ui, "Rebalance")
+    expect(ui.get_by_label("Latest action")).to_contain_text(re.compile(r"Moved [1-9]"))
+    expect(banner).to_have_count(0)

@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from tenfold.client.ui.monitor import NO_SAMPLE
-from tenfold.client.ui.state import NodeStatus, NodeView, Snapshot, create_point
+from tenfold.client.ui.state import NodeView, ProcessStatus, Snapshot, create_point
 from tenfold.cluster.telemetry.samples import NodeSample, NodeState
 
 
@@ -17,5 +17,5 @@ from tenfold.cluster.telemetry.samples import NodeSample, NodeState
 )
 def test_a_node_without_a_process_is_a_fault_unless_it_has_yet_to_join(memberships, faults):
     nodes = [NodeSample(name, "", NodeState.DOWN, membership) for name, membership in memberships.items()]
-    views = [NodeView(node.node, NodeStatus.DOWN, "", node, []) for node in nodes]
+    views = [NodeView(node.node, ProcessStatus.DOWN, "", node, []) for node in nodes]
     assert create_point(msgspec.structs.replace(NO_SAMPLE, nodes=nodes), Snapshot(nodes=views)).faults == faults

@@ -90,6 +90,11 @@ def test_durations_are_read_and_printed(text, seconds):
     assert format_seconds(seconds) == text
 
 
+@pytest.mark.parametrize(("text", "seconds"), {"50 ms": 0.05, "1.5 s": 1.5, "10 min": 600, "3 days": 259_200}.items())
+def test_a_duration_is_read_as_the_dashboard_prints_it(text, seconds):
+    assert to_seconds("by", text) == seconds
+
+
 @pytest.mark.parametrize("duration", [NAN, float("inf"), float("-inf")])
 def test_a_duration_must_be_finite(duration):
     with pytest.raises(InvalidArgument, match=r"^by: .* is not a duration"):

@@ -192,6 +192,17 @@ async def test_the_leader_of_the_highest_term_reports_the_lag(nodes, sampler):
     assert (shard.leader, shard.term, [replica.lag for replica in shard.replicas]) == ("n2", 2, [5, 0, 40])
 
 
+async def test_a_replica_that_has_not_answered_a_new_leader_does_not_lack_the_whole_log(nodes, sampler):
+    progress = [PeerProgress(replica=1), PeerProgress(replica=3)]
+    nodes["n1"].status.replicas.append(ReplicaStatus(replica=1, term=1, commit_index=226, last_index=230))
+    nodes["n2"].status.replicas.append(
+        ReplicaStatus(replica=2, role="leader", term=2, commit_index=227, progress=progress)
+    )
+    nodes["n3"].failure = ChannelBroken("Connection refused")
+    (shard,) = (await sampler.sample()).shards
+    assert [replica.lag for replica in shard.replicas] == [1, 0, None]
+
+
 async def test_no_event_is_missed_after_a_restart_that_reuses_the_incarnation(nodes, sampler):
     node = nodes["n1"]
     node.log("replica dropped", shard=1)

@@ -3,7 +3,7 @@
 import { REPORT_URL } from "../api.js";
 import { formatClock, formatDuration, toneClass } from "../charts.js";
 import { actionButton, badge, card, table } from "../components.js";
-import { plural, shardName } from "../health.js";
+import { plural, shardName } from "../labels.js";
 import { h } from "../render.js";
 import { store } from "../store.js";
 
@@ -11,6 +11,7 @@ const NOTICES_SHOWN = 3;
 const REASONS_SHOWN = 3;
 const SHARDS_NAMED_MAX = 6;
 const VERDICT_TONES = { ok: "good", violation: "bad", unknown: "warning" };
+const PHASE_TEXTS = { starting: "starting", stopping: "reading back and cleaning up" };
 const COLUMNS = [
   "Service",
   ...["ok/s", "Failed", "Unknown", "Waiting", "Slowest", "Acknowledged", "Lost"].map((number) => ({ number })),
@@ -19,8 +20,12 @@ const INVITATION =
   "Start clients of keys, locks, queues, streams, blobs and the cache. Then kill a node, and see how long their " +
   "requests wait and whether a write is lost. They use names of their own, and remove their data when they stop.";
 
-export function startClientsButton() {
-  return store.clients.phase === "stopped" && actionButton(store.setup.start_clients, { className: "primary" });
+/** The button that starts or stops the clients. It stays while they do that, so that it keeps the focus. */
+export function clientsButton() {
+  const { phase } = store.clients;
+  const { start_clients: start, stop_clients: stop } = store.setup;
+  if (phase === "stopped") return actionButton(start, { group: "clients", className: "primary" });
+  return actionButton(stop, { group: "clients", isDisabled: phase !== "running" });
 }
 
 function nameShards(shards) {
@@ -150,14 +155,9 @@ function figuresPanel(figures, isLive) {
 
 export function clientsCard() {
   const { phase, figures, outcome } = store.clients;
-  const controls = {
-    stopped: startClientsButton(),
-    starting: badge("starting", "muted"),
-    running: actionButton(store.setup.stop_clients),
-    stopping: badge("reading back and cleaning up", "muted"),
-  };
+  const progress = phase in PHASE_TEXTS && badge(PHASE_TEXTS[phase], "muted");
   return card(
-    { title: "Clients", aside: controls[phase], className: "clients" },
+    { title: "Clients", aside: h("div", { class: "buttons" }, progress, clientsButton()), className: "clients" },
     outcome && outcomeBanner(outcome),
     figures ? figuresPanel(figures, phase !== "stopped") : h("p", { class: "muted" }, INVITATION),
   );

@@ -1,7 +1,16 @@
 // The Cluster view: the nodes, the clients, the hash ring with the key lookup, the grid of replicas, and events.
 
-import { actionButton, card, emptyState, eventList, nodeName, refusalBanner, statusBadge } from "../components.js";
-import { deliveryProblems, plural, shardName, workingLeader } from "../health.js";
+import {
+  actionButton,
+  card,
+  emptyState,
+  eventList,
+  nodeName,
+  nodeState,
+  refusalBanner,
+  statusBadge,
+} from "../components.js";
+import { plural, shardName } from "../labels.js";
 import { keyField, lookup } from "../lookup.js";
 import { clockwiseStrip } from "../positions.js";
 import { h } from "../render.js";
@@ -19,7 +28,7 @@ function nodeFacts(node) {
   const replicas = shards.filter((shard) => shard.replicas.some((replica) => replica.node === node.name)).length;
   const reason = node.sample.refusal || node.trouble || "no reply";
   if (node.status !== "up") return [plural(replicas, "replica"), reason];
-  const led = shards.filter((shard) => workingLeader(shard) === node.name).length;
+  const led = shards.filter((shard) => shard.leader === node.name).length;
   const { resident_bytes: memoryBytes, cpu_cores: cores } = node.sample;
   const postgres = store.cluster.postgres.primary === node.name ? " · Postgres primary" : "";
   return [
@@ -30,10 +39,11 @@ function nodeFacts(node) {
 
 /** Return short labels for what is unusual about a node, such as the faults that name it. */
 function nodeRemarks(node) {
-  const remarks = store.cluster.faults.filter((fault) => fault.nodes.includes(node.name)).map((fault) => fault.kind);
+  const { faults, health } = store.cluster;
+  const remarks = faults.filter((fault) => fault.nodes.includes(node.name)).map((fault) => fault.kind);
+  if (node.name in health.broken_links) remarks.unshift(`cannot reach ${health.broken_links[node.name].join(", ")}`);
   if (node.sample.disk_full && !remarks.includes("disk-full")) remarks.push("disk full");
   if (node.sample.trouble && !node.sample.disk_full) remarks.push(node.sample.trouble);
-  if (["joining", "leaving"].includes(node.sample.membership)) remarks.push(node.sample.membership);
   return [...new Set(remarks)];
 }
 
@@ -42,7 +52,7 @@ function nodeCard(node) {
   const [placement, resources] = nodeFacts(node);
   return h(
     "li",
-    { key: node.name, class: `card node ${node.is_cut_off ? "cut-off" : node.status}`, "aria-label": `Node ${node.name}` },
+    { key: node.name, class: "card node", "data-state": nodeState(node), "aria-label": `Node ${node.name}` },
     h(
       "div",
       { class: "node-title" },
@@ -64,13 +74,13 @@ function nodeCard(node) {
 
 /** The buttons that concern no single node. Heal keeps its place, so that a fault moves no other button. */
 function clusterButtons() {
-  const { nodes, faults, is_local: isLocal } = store.cluster;
+  const { nodes, faults, is_local: isLocal, add_node: addNode } = store.cluster;
   const canHeal = faults.length > 0 || (isLocal && nodes.some((node) => node.status !== "up" || node.sample.disk_full));
   return h(
     "li",
     { class: "cluster-buttons" },
     actionButton(store.setup.heal, { className: canHeal ? "primary" : "", isDisabled: !canHeal }),
-    isLocal && actionButton(store.setup.add_node),
+    addNode && actionButton(addNode),
   );
 }
 
@@ -84,8 +94,20 @@ function stoppedBanner() {
   );
 }
 
+function shortfallBanner() {
+  const { shortfalls } = store.cluster;
+  if (!shortfalls.length) return null;
+  const reason = "Replicas that were rebuilt elsewhere do not return by themselves, and a new node starts empty.";
+  return h(
+    "div",
+    { class: "banner tone-warning", role: "status", "aria-label": "Uneven replicas" },
+    h("p", {}, h("b", {}, `${shortfalls.join("; ")}. `), reason),
+    actionButton(store.setup.rebalance, { className: "primary" }),
+  );
+}
+
 function deliveryBanner() {
-  const problems = deliveryProblems();
+  const problems = store.cluster.nodes.flatMap((node) => node.sample.delivery_problems);
   if (!problems.length) return null;
   const hidden = problems.length - DELIVERY_PROBLEMS_SHOWN;
   const lines = problems.slice(0, DELIVERY_PROBLEMS_SHOWN).concat(hidden > 0 ? [`and ${hidden} more`] : []);
@@ -109,7 +131,7 @@ function lookupResult() {
       { class: "muted" },
       "A key's hash is a point on the ring. The shard at that point stores the key.",
     );
-  const leader = workingLeader(shard);
+  const { leader } = shard;
   const followers = shard.replicas.map((replica) => replica.node).filter((node) => node !== leader);
   return [
     h("b", {}, shardName(shard.shard)),
@@ -137,12 +159,13 @@ export function clusterView() {
   const { nodes, shards } = store.cluster;
   const events = store.events.filter((event) => !ROUTINE_EVENTS.includes(event.name)).slice(-EVENTS_SHOWN);
   return [
-    store.cluster.is_local && nodes.every((node) => node.status === "down") && stoppedBanner(),
+    store.cluster.health.level === "down" && stoppedBanner(),
     store.cluster.postgres.has_lost_primary &&
       h("p", { class: "banner tone-bad" }, "Postgres has no primary. Its connections broke, and new ones wait."),
     refusalBanner(),
     deliveryBanner(),
     h("ul", { class: "nodes", "aria-label": "Nodes" }, nodes.map(nodeCard), clusterButtons()),
+    shortfallBanner(),
     clientsCard(),
     shards.length
       ? h("div", { class: "placement" }, ringCard(), replicaGrid(lookup.location?.shard))

@@ -3,7 +3,7 @@
 import { post } from "../api.js";
 import { toneClass } from "../charts.js";
 import { badge, card, commandLine, emptyState, nodeName, segmented, shardLink } from "../components.js";
-import { nodeTone } from "../health.js";
+import { nodeTone } from "../labels.js";
 import { h } from "../render.js";
 import { redraw, store } from "../store.js";
 

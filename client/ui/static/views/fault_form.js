@@ -3,7 +3,7 @@
 import { post } from "../api.js";
 import { card, commandLine } from "../components.js";
 import { h } from "../render.js";
-import { redraw, runAction, store } from "../store.js";
+import { acceptPress, isResting, redraw, runAction, store } from "../store.js";
 
 const DIRECTIONS = [
   ["", "both ways"],
@@ -40,6 +40,7 @@ async function refreshPreview() {
 
 async function submit(event) {
   event.preventDefault();
+  if (!acceptPress("inject")) return;
   const action = currentAction();
   const { command } = await post("preview", action).catch(() => preview);
   await runAction({ action, command });
@@ -140,7 +141,7 @@ export function faultForm() {
         "div",
         { class: "submit" },
         commandLine(preview.command),
-        h("button", { type: "submit", class: "button primary" }, "Inject"),
+        h("button", { type: "submit", class: "button primary", "aria-disabled": isResting("inject") && "true" }, "Inject"),
       ),
     ),
   );

@@ -38,6 +38,7 @@ function nodeRow(node) {
 }
 
 function faultRow(fault) {
+  const remove = actionButton(fault.remove, { subject: `${fault.kind} ${fault.target}`, group: "faults" });
   return h(
     "tr",
     { key: fault.id },
@@ -45,11 +46,7 @@ function faultRow(fault) {
     h("td", {}, fault.target, " ", h("span", { class: "muted" }, fault.settings)),
     h("td", { class: "number" }, fault.hits ? formatNumber(fault.hits) : "–"),
     h("td", { class: "number" }, formatDuration(Math.ceil(fault.expires_in_s))),
-    h(
-      "td",
-      {},
-      h("div", { class: "buttons" }, actionButton(fault.remove, { subject: `${fault.kind} ${fault.target}` })),
-    ),
+    h("td", {}, h("div", { class: "buttons" }, remove)),
   );
 }
 

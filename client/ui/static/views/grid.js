@@ -2,9 +2,9 @@
 
 import { formatNumber, toneClass } from "../charts.js";
 import { badge, card, nodeName, shardLink } from "../components.js";
-import { hasMajority, nodeTone, stalledShards } from "../health.js";
+import { nodeTone } from "../labels.js";
 import { h } from "../render.js";
-import { latestTime, store } from "../store.js";
+import { latestTime, stalledShards, store } from "../store.js";
 
 const SLIDE_MS = 900;
 const FRESH_MOVE_S = 0.5;
@@ -47,8 +47,9 @@ function replicaChip(shard, replica) {
 
 function shardState(shard) {
   const move = store.moves.get(shard.shard);
-  if (!hasMajority(shard)) return badge("no majority", "bad");
-  if (!shard.leader) return badge("no leader", "warning");
+  const { level, without_majority: withoutMajority } = store.cluster.health;
+  if (withoutMajority.includes(shard.shard)) return badge("no majority", "bad");
+  if (!shard.leader) return level === "unknown" ? badge("unknown", "muted") : badge("no leader", "warning");
   const stalled = stalledShards().find((candidate) => candidate.shard === shard.shard);
   if (stalled) return stalled.errors ? badge("failing", "bad") : badge("waiting", "warning");
   if (move) return h("span", { class: "move" }, `${move.from ?? "new"} → ${move.to}`);

@@ -3,7 +3,7 @@
 import { toneClass } from "../charts.js";
 import { actionButton, badge, card, commandLine, emptyState, nodeName, shardLink } from "../components.js";
 import { createFeed, feedError } from "../feed.js";
-import { METADATA_SHARD, nodeTone, plural, shardName } from "../health.js";
+import { METADATA_SHARD, nodeTone, plural, shardName } from "../labels.js";
 import { keyField, lookup } from "../lookup.js";
 import { clockwiseStrip } from "../positions.js";
 import { h } from "../render.js";
@@ -18,13 +18,12 @@ const readMoves = createFeed("moves");
 function lookupResult(arrivals) {
   if (!lookup.location) return "";
   const { shard, hash } = lookup.location;
-  const fates = arrivals.flatMap(({ node, moves }) =>
-    moves
-      .filter((move) => move.shard === shard)
-      .map(({ source }) => (source ? ` One of its copies moved from ${source} to ${node}.` : ` ${node} got a copy.`)),
-  );
+  const fates = arrivals
+    .flatMap(({ node, moves }) => moves.filter((move) => move.shard === shard).map((move) => ({ ...move, node })))
+    .toSorted((a, b) => a.epoch - b.epoch)
+    .map(({ source, node }) => (source ? ` One of its copies moved from ${source} to ${node}.` : ` ${node} got a copy.`));
   const place = ["Its hash starts with ", h("code", {}, hash.slice(0, HASH_DIGITS_SHOWN)), ", so it is in "];
-  return [place, shardLink(shard), ".", fates.length ? fates.toReversed() : " None of the moves below concerns it."];
+  return [place, shardLink(shard), ".", fates.length ? fates : " None of the moves below concerns it."];
 }
 
 /** The whole hash space from left to right, with the ranges that a node has received. */
@@ -93,7 +92,7 @@ function arrivalCard(arrival) {
 export function movesView() {
   const feed = readMoves();
   const arrivals = feed.data?.nodes ?? [];
-  const addNode = store.cluster.is_local && actionButton(store.setup.add_node, { className: "primary" });
+  const addNode = store.cluster.add_node && actionButton(store.cluster.add_node, { className: "primary" });
   return [
     card(
       { title: "Which keys move when a node joins?", className: "explanation", aside: addNode },

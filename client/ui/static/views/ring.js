@@ -2,7 +2,7 @@
 // The ticks outside are the positions of the nodes.
 
 import { toneClass } from "../charts.js";
-import { METADATA_SHARD, nodeTone, plural, shardName, workingLeader } from "../health.js";
+import { METADATA_SHARD, nodeTone, plural, shardName } from "../labels.js";
 import { nodePositions } from "../positions.js";
 import { h } from "../render.js";
 import { store } from "../store.js";
@@ -51,7 +51,7 @@ function shardArc(shard, shardCount, isSelected) {
   const outline =
     `M${pointAt(start, OUTER_RADIUS)}${arcTo(start, end, OUTER_RADIUS)}` +
     `L${pointAt(end, INNER_RADIUS)}${arcTo(end, start, INNER_RADIUS)}z`;
-  const leader = workingLeader(shard);
+  const { leader } = shard;
   const followers = shard.replicas.filter((replica) => replica.node !== leader);
   const tone = toneClass(leader ? nodeTone(leader) : "bad");
   return h(

@@ -3,7 +3,7 @@
 import { toneClass } from "../charts.js";
 import { badge, card, commandLine, emptyState, nodeName } from "../components.js";
 import { createFeed, feedError } from "../feed.js";
-import { METADATA_SHARD, shardName } from "../health.js";
+import { METADATA_SHARD, shardName } from "../labels.js";
 import { h } from "../render.js";
 import { store } from "../store.js";
 

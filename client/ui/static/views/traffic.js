@@ -3,9 +3,9 @@
 import { get } from "../api.js";
 import { LaneChart, TimeChart, formatClock, formatDuration, formatNumber, toneClass } from "../charts.js";
 import { badge, card, chart, emptyState, eventList, refusalBanner, segmented, table } from "../components.js";
-import { countShards, refusingNodes, stalledShards, workingLeader } from "../health.js";
+import { countShards } from "../labels.js";
 import { h } from "../render.js";
-import { latestTime, redraw, store } from "../store.js";
+import { latestTime, redraw, stalledShards, store } from "../store.js";
 import {
   NO_LEADER,
   brokenConnectionsSeries,
@@ -15,7 +15,7 @@ import {
   protocolTone,
   timeAxis,
 } from "../timeline.js";
-import { startClientsButton } from "./clients.js";
+import { clientsButton } from "./clients.js";
 
 const WINDOWS = [
   [60, "1 min"],
@@ -77,7 +77,7 @@ function wasDisturbed(start) {
 function outageBanner() {
   const { nodes, shards } = store.cluster;
   const failing = stalledShards().filter((shard) => shard.errors);
-  const isUnavailable = (shard) => !workingLeader(shard) || failing.some((other) => other.shard === shard.shard);
+  const isUnavailable = (shard) => !shard.leader || failing.some((other) => other.shard === shard.shard);
   const unavailable = shards.filter(isUnavailable);
   if (!unavailable.length && nodes.some((node) => node.status === "up")) return null;
   const subject = unavailable.length ? countShards(unavailable) : "The cluster";
@@ -90,7 +90,7 @@ function outageBanner() {
       h("b", {}, `${subject} cannot serve requests. `),
       "Those requests wait or fail in their clients, so the nodes' counts of errors and latency leave them out.",
     ),
-    startClientsButton(),
+    clientsButton(),
   );
 }
 
@@ -145,7 +145,7 @@ function operationRow(traffic, mayMissErrors) {
     "tr",
     { key: `${traffic.protocol} ${traffic.operation}` },
     h("td", {}, protocol),
-    h("td", { class: "mono" }, traffic.operation),
+    h("td", { class: "mono operation" }, traffic.operation),
     figures.map((text) => h("td", { class: "number" }, text)),
   );
 }
@@ -221,7 +221,7 @@ export function trafficView() {
   const leaderOptions = { label: "Leader of each shard", laneHeight: 20, empty: "No node has responded yet" };
   return [
     refusalBanner(),
-    !refusingNodes().length && outageBanner(),
+    store.cluster.health.level !== "unknown" && outageBanner(),
     clientsChartCard(axis),
     card({ title: "Requests per second", aside: chooser("Period", "windowS", WINDOWS) }, requestsChart(axis, 200)),
     h("div", { class: "halves" }, errorsCard(axis), latencyCard(axis)),
