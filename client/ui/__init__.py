@@ -1,4 +1,4 @@
-"""The dashboard: a local web server and the page that it serves. See docs/internals/dashboard.md.
+"""The dashboard: a local web server and the page that it serves. README.md explains the design.
 
 - `server`, `guard`: the routes, and who may use them.
 - `monitor`, `state`: sampling the cluster, and the document that the page polls.
