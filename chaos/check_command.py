@@ -17,10 +17,7 @@ from tenfold.chaos.designs.models.loading import BUILT_IN, find_model
 from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.groups import GROUPS, check_groups
 from tenfold.chaos.selftest.history import History, HistoryError
-from tenfold.chaos.selftest.report.experiment_page import (
-    build_report,
-    build_workload_report,
-)
+from tenfold.chaos.selftest.report.experiment_page import build_report, build_workload_report
 from tenfold.chaos.selftest.verdict import EXIT_CODES, check_history, workload_names
 from tenfold.chaos.selftest.workloads.registry import is_workload_file
 from tenfold.chaos.watch.verdict import check_watch

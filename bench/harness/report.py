@@ -21,10 +21,7 @@ from tenfold.bench.harness.points import POINT_INDEX, PointIndex, every_field, l
 from tenfold.bench.harness.points import Document as Document
 from tenfold.bench.harness.targets import Target, describe_missed, render_targets
 from tenfold.chaos.base.report.document import Document as ReportDocument
-from tenfold.chaos.base.report.markup import (
-    Block,
-    Detail,
-)
+from tenfold.chaos.base.report.markup import Block, Detail
 from tenfold.chaos.base.report.terminal import render_text
 from tenfold.client.cli.output import Exit, Output, fail, note
 from tenfold.cluster.cgroups import usable_cores, usable_memory

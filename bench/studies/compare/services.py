@@ -13,10 +13,7 @@ from tenfold.bench.harness.load import Figures
 from tenfold.bench.harness.report import Document
 from tenfold.bench.studies.compare.bounds import REFERENCE_ROUNDS_MIN
 from tenfold.bench.studies.compare.comparisons import kafka, lock, minio, queue
-from tenfold.chaos.base.report.markup import (
-    Block,
-    table,
-)
+from tenfold.chaos.base.report.markup import Block, table
 
 PARTS = ("etcd", "clients", "lock", "queue", "kafka", "minio", "cache")
 """The parts that measure the rows, which `--only services` selects."""

@@ -11,13 +11,7 @@ from tenfold.bench.harness.ratios import Figure
 from tenfold.bench.studies.diff.differences import Diff, Difference, format_option
 from tenfold.chaos.base.comparison import Change, Rating
 from tenfold.chaos.base.report.document import Document
-from tenfold.chaos.base.report.markup import (
-    Block,
-    details,
-    off_screen,
-    section,
-    table,
-)
+from tenfold.chaos.base.report.markup import Block, details, off_screen, section, table
 from tenfold.chaos.base.report.page import CurveChart, Heading, Page
 from tenfold.cluster.formats.counts import format_count
 

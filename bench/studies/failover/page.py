@@ -9,15 +9,7 @@ from tenfold.bench.harness.targets import describe_missed
 from tenfold.bench.studies.failover.results import FaultResult, Results
 from tenfold.bench.studies.failover.systems import ATTEMPT_TIMEOUT_S, ETCD, TENFOLD
 from tenfold.chaos.base.report.document import Document
-from tenfold.chaos.base.report.markup import (
-    Block,
-    Content,
-    element,
-    format_duration,
-    page_only,
-    section,
-    table,
-)
+from tenfold.chaos.base.report.markup import Block, Content, element, format_duration, page_only, section, table
 from tenfold.chaos.base.report.page import (
     DASHED,
     SOLID,

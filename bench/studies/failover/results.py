@@ -8,11 +8,7 @@ from tenfold.bench.harness.report import Document
 from tenfold.bench.harness.targets import Target
 from tenfold.bench.studies.failover.scenarios import Scenario
 from tenfold.bench.studies.failover.systems import DEFAULT_SETUP, ETCD, TENFOLD, Setup
-from tenfold.chaos.base.report.markup import (
-    Table,
-    format_duration,
-    table,
-)
+from tenfold.chaos.base.report.markup import Table, format_duration, table
 from tenfold.chaos.base.statistics import quantiles
 from tenfold.cluster.limits import DEFAULT
 

@@ -20,16 +20,7 @@ from tenfold.bench.studies.load.results import (
 )
 from tenfold.bench.studies.load.zones import REQUESTS, Placement, ZoneLatency
 from tenfold.chaos.base.report.document import Document
-from tenfold.chaos.base.report.markup import (
-    Block,
-    Content,
-    badge,
-    details,
-    element,
-    page_only,
-    section,
-    table,
-)
+from tenfold.chaos.base.report.markup import Block, Content, badge, details, element, page_only, section, table
 from tenfold.chaos.base.report.page import DASHED, DOTTED, CurveChart, Heading, Page, Series
 
 TICKS_MAX = 6

@@ -7,18 +7,11 @@ from tenfold.bench.harness.points import PointIndex, Rows
 from tenfold.bench.harness.report import Document, Report
 from tenfold.bench.harness.text import Column, render_rows
 from tenfold.bench.studies.replication.findings import TOLERANCE
-from tenfold.bench.studies.replication.page import (
-    build_document,
-    build_sections,
-)
+from tenfold.bench.studies.replication.page import build_document, build_sections
 from tenfold.bench.studies.replication.plan import COMBINED_TOPIC
 from tenfold.bench.studies.replication.plots import plot_by_callers, plot_latency_by_throughput
 from tenfold.bench.studies.replication.results import Results
-from tenfold.chaos.base.report.markup import (
-    element,
-    off_screen,
-    section,
-)
+from tenfold.chaos.base.report.markup import element, off_screen, section
 
 PLOTS = {"replication.svg": plot_by_callers, "replication-costs.svg": plot_latency_by_throughput}
 CAPACITY_NOTE = "To measure the capacity for your own load, use `tenfold bench load`."

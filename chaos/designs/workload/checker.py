@@ -11,20 +11,11 @@ from pathlib import Path
 
 from msgspec.structs import asdict
 
-from tenfold.chaos.base.report.markup import (
-    format_count,
-    page_only,
-)
+from tenfold.chaos.base.report.markup import format_count, page_only
 from tenfold.chaos.designs.models.check import ModelCheck, check_model
 from tenfold.chaos.designs.models.operation import Operation
 from tenfold.chaos.designs.models.page import Run
-from tenfold.chaos.designs.workload.evidence import (
-    Evidence,
-    collect_evidence,
-    count_held_assertions,
-    events,
-    line_of,
-)
+from tenfold.chaos.designs.workload.evidence import Evidence, collect_evidence, count_held_assertions, events, line_of
 from tenfold.chaos.designs.workload.program import BUILT_IN_MODELS, EVENT_TYPES
 from tenfold.chaos.designs.workload.story.narration import tell_story
 from tenfold.chaos.designs.workload.story.page import workload_sections

@@ -23,12 +23,7 @@ from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
 from tenfold.chaos.selftest.checkers.losses import destroyed_shards, find_rolled_back_writes
 from tenfold.chaos.selftest.checkers.occasions import ADD_KILLS, NodeFaults
 from tenfold.chaos.selftest.checkers.register_proofs import shrink_violation
-from tenfold.chaos.selftest.checkers.result import (
-    CheckResult,
-    Witness,
-    breaking,
-    build_result,
-)
+from tenfold.chaos.selftest.checkers.result import CheckResult, Witness, breaking, build_result
 from tenfold.chaos.selftest.checkers.stability import CAMPAIGN
 from tenfold.chaos.selftest.history import History, HistoryError, Operation, line_of_event
 

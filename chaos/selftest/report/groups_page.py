@@ -7,11 +7,7 @@ from tenfold.chaos.base.report.document import Document
 from tenfold.chaos.base.report.markup import Content, element, format_duration, section, table
 from tenfold.chaos.base.report.page import HTML_REPORT
 from tenfold.chaos.selftest.checkers.result import CheckResult
-from tenfold.chaos.selftest.report.summary import (
-    build_heading,
-    further_sections,
-    leading_sections,
-)
+from tenfold.chaos.selftest.report.summary import build_heading, further_sections, leading_sections
 
 COLUMNS = ("group", "verdict", "operations", "faults", "longest outage")
 

@@ -3,17 +3,7 @@
 import re
 from collections.abc import Sequence
 
-from tenfold.chaos.base.report.markup import (
-    Block,
-    Content,
-    badge,
-    details,
-    element,
-    one_line,
-    section,
-    shorten,
-    table,
-)
+from tenfold.chaos.base.report.markup import Block, Content, badge, details, element, one_line, section, shorten, table
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, GuaranteeResult
 from tenfold.chaos.selftest.overlaps import WITHDRAWN
 from tenfold.chaos.selftest.report.services import count_results, group_by_service

@@ -19,9 +19,7 @@ from pathlib import Path
 from typing import NamedTuple
 from xml.etree import ElementTree
 
-from tenfold.chaos.base.report.markup import (
-    one_line,
-)
+from tenfold.chaos.base.report.markup import one_line
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, GuaranteeResult
 from tenfold.chaos.selftest.checkers.result import CheckResult

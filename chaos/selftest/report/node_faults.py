@@ -10,13 +10,7 @@ from dataclasses import replace
 from types import MappingProxyType
 
 from tenfold.chaos.base.report.clock import format_instant
-from tenfold.chaos.base.report.markup import (
-    Block,
-    format_count,
-    format_duration,
-    page_only,
-    section,
-)
+from tenfold.chaos.base.report.markup import Block, format_count, format_duration, page_only, section
 from tenfold.chaos.base.report.page import Lane, LaneChart, LegendEntry, Page, Span
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod

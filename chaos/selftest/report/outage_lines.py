@@ -4,15 +4,7 @@ from collections.abc import Sequence
 
 from tenfold.chaos.base.outage import Outage, OutageCause, headline_outages, merge_outages
 from tenfold.chaos.base.report.clock import format_shown
-from tenfold.chaos.base.report.markup import (
-    Block,
-    format_count,
-    format_duration,
-    omission,
-    one_line,
-    section,
-    table,
-)
+from tenfold.chaos.base.report.markup import Block, format_count, format_duration, omission, one_line, section, table
 from tenfold.chaos.selftest.checkers.outages import LONG_OUTAGE_MS
 from tenfold.cluster.formats.counts import join_names
 from tenfold.cluster.grouping import group_by_key

@@ -17,12 +17,7 @@ from tenfold.chaos.base.report.markup import (
 )
 from tenfold.chaos.base.report.page import LineChart, Page
 from tenfold.chaos.base.statistics import percentile
-from tenfold.chaos.selftest.checkers.outages import (
-    LONG_OUTAGE_MS,
-    FaultOutage,
-    completed_requests,
-    find_outages,
-)
+from tenfold.chaos.selftest.checkers.outages import LONG_OUTAGE_MS, FaultOutage, completed_requests, find_outages
 from tenfold.chaos.selftest.checkers.result import counts_as_failed
 from tenfold.chaos.selftest.history import History
 from tenfold.chaos.selftest.report.operation_series import client_series, has_failed, provokes_errors

@@ -10,11 +10,7 @@ from typing import NamedTuple
 
 from tenfold.chaos.base.verdicts import Verdict, worst_verdict
 from tenfold.chaos.selftest.checkers.cluster import CLUSTER_GUARANTEES
-from tenfold.chaos.selftest.checkers.guarantees import (
-    MOST_TELLING_FIRST,
-    Assessment,
-    GuaranteeResult,
-)
+from tenfold.chaos.selftest.checkers.guarantees import MOST_TELLING_FIRST, Assessment, GuaranteeResult
 from tenfold.chaos.selftest.checkers.result import CheckResult, Result, describe_writes
 from tenfold.chaos.selftest.service import CORE_SERVICES
 from tenfold.chaos.selftest.service import service_of as core_service_of

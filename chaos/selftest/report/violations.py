@@ -9,15 +9,7 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from tenfold.chaos.base.report.clock import counting_from, format_instant
-from tenfold.chaos.base.report.markup import (
-    Block,
-    Content,
-    bullets,
-    element,
-    format_count,
-    one_line,
-    shorten,
-)
+from tenfold.chaos.base.report.markup import Block, Content, bullets, element, format_count, one_line, shorten
 from tenfold.chaos.base.situations import Situation
 from tenfold.chaos.selftest.checkers.disturbances import RECOVERIES
 from tenfold.chaos.selftest.checkers.guarantees import GuaranteeResult

@@ -17,22 +17,14 @@ from pathlib import Path
 
 import msgspec
 
-from tenfold.chaos.base.report.markup import (
-    page_only,
-)
+from tenfold.chaos.base.report.markup import page_only
 from tenfold.chaos.base.situations import Situation
 from tenfold.chaos.selftest.checkers.confidence import NO_FAULT, describe_few_operations, describe_overload
 from tenfold.chaos.selftest.checkers.excuses import blame_machine
 from tenfold.chaos.selftest.checkers.guarantees import Assessment
 from tenfold.chaos.selftest.checkers.injected_faults import injected_faults
 from tenfold.chaos.selftest.checkers.register import check_registers
-from tenfold.chaos.selftest.checkers.result import (
-    CheckResult,
-    Result,
-    Witness,
-    summary_figures,
-    verdict_for,
-)
+from tenfold.chaos.selftest.checkers.result import CheckResult, Result, Witness, summary_figures, verdict_for
 from tenfold.chaos.selftest.checkers.timeline import LockWait
 from tenfold.chaos.selftest.history import Event, History, Operation
 from tenfold.chaos.selftest.services.lock.checks.census_liveness import unfinished_shards
