@@ -10,7 +10,7 @@ Such a period is an *obstacle*. It rests on the recorded faults, voters and lead
 * The clients are cut off while a fault keeps them from a leader that can lead, or from all voters. A partition
   `with_clients` cuts off only those of its zones.
 * A shard is slow while a fault delays its leader, or so many voters that the others are no majority.
-* The host is overloaded while it starves a node, or while the experiment's own process or the host's disk is late.
+* The host is overloaded while a node mostly waits for a CPU, or the experiment's process or the host's disk is late.
 """
 
 from bisect import bisect_right
@@ -52,6 +52,10 @@ SHORT_OF_CPU = "short of CPU"
 
 BROKEN_LINKS = "broken-links"
 """The event of `CLUSTER` with which `chaos watch` records the `links` that the nodes report as broken from now on."""
+CONTENDED = "contended"
+"""The event of `CLUSTER` that says that `node` has mostly waited for a CPU since `occurred_ns`.
+
+Unlike `STARVED`, it does not need the node to be late, so it explains an outage but excuses no broken guarantee."""
 SILENCE_TIMEOUTS = 2
 """A follower campaigns after at most this many election timeouts without its leader."""
 ELECTION_TIMEOUTS_MAX = 5
@@ -109,7 +113,7 @@ class OutageEvidence:
         self._overloads += [
             (Interval(event.occurred_ns or 0, event.until_ns or event.time), event.node or "")
             for event in history.cluster_events
-            if event.f == STARVED
+            if event.f in (STARVED, CONTENDED)
         ]
 
     def obstacles(self, shard: int | None, wait: Interval, cut_zone: str = "") -> list[Obstacle]:

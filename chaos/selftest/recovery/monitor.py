@@ -16,6 +16,7 @@ from tenfold.chaos.selftest.checkers.result import Progress
 from tenfold.chaos.selftest.history import CLUSTER, Recorder
 from tenfold.chaos.selftest.recovery.canary import Canary
 from tenfold.chaos.selftest.recovery.comparison import ReplicaComparer
+from tenfold.chaos.selftest.recovery.contention import record_contention
 from tenfold.chaos.selftest.recovery.node_logs import NodeLogs
 from tenfold.chaos.selftest.recovery.node_watch import NodeWatch
 from tenfold.chaos.selftest.waiting import wait_with_progress
@@ -23,6 +24,7 @@ from tenfold.chaos.selftest.workloads.generic.clients import run_together
 from tenfold.client.client import Client
 from tenfold.client.core.tasks import cancel_and_wait
 from tenfold.cluster.handle import ClusterHandle
+from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.telemetry import events
 
 RECORDED_EVENTS = {
@@ -64,7 +66,9 @@ class RecoveryMonitor:
         """Observe a block that injects faults and heals the cluster, or else raises RecoveryError."""
         try:
             comparing = self._comparer.compare_recovered
+            local = self._cluster if isinstance(self._cluster, LocalCluster) else None
             async with (
+                _in_background(record_contention(local, self._recorder), "CPU waits") if local else nullcontext(),
                 _in_background(self._logs.watch(), "watch the logs"),
                 _in_background(comparing(), "compare replicas") if compares_under_load else nullcontext(),
             ):

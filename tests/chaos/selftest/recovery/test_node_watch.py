@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 
 from tenfold.chaos.selftest.checkers.stability import LED
-from tenfold.chaos.selftest.recovery import node_watch
+from tenfold.chaos.selftest.recovery import contention, node_watch
 from tenfold.chaos.selftest.recovery.contention import read_cpu_waits
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.proto.gen import meta_pb2, node_pb2
@@ -49,6 +49,17 @@ async def test_a_silent_node_is_starved_only_while_it_waits_for_a_cpu(waiting_sh
         )
     events = [call.kwargs for call in recorder.record.call_args_list]
     assert round(sum(event["until_ns"] - event["occurred_ns"] for event in events) / 1e9) == starved_s
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(("waiting_share", "contended_s"), [(0.2, 0), (0.9, 4)])
+async def test_waits_for_a_cpu_are_recorded_even_if_the_node_answers(waiting_share, contended_s, monkeypatch):
+    cluster = MagicMock(nodes=["n1"])
+    recorder = MagicMock(now_ns=lambda: round((cluster.layout.read_run.call_count - 1) * contention.SAMPLE_S * 1e9))
+    monkeypatch.setattr(contention, "read_cpu_waits", lambda pid: {"1": waiting_share * min(recorder.now_ns(), 4e9)})
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(contention.record_contention(cluster, recorder), 8)
+    assert recorder.record.call_count * contention.SAMPLE_S == contended_s
 
 
 def test_the_kernel_reports_the_waits_of_a_living_process():
