@@ -141,7 +141,7 @@ _LAZY_EXPORTS = {
 }
 """The module of each exported class. All other exported names are errors, from `tenfold.cluster.errors`."""
 
-TOOL_GROUPS = {"bench": "bench/cli.py", "chaos": "chaos/cli.py", "sim": "chaos/selftest/sim/cli.py"}
+TOOL_GROUPS = {"bench": "bench/cli.py", "chaos": "chaos/cli.py", "sim": "chaos/sim_cli.py"}
 """The modules of the command groups that belong to no service."""
 
 COMPLETION_VARIABLE = "_TENFOLD_COMPLETE"

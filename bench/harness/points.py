@@ -16,7 +16,6 @@ from typing import Any
 
 import msgspec
 
-from tenfold.bench.harness.ratios import PAIRS_MIN, median_interval
 from tenfold.chaos.base.comparison import Estimate
 
 Document = Mapping[str, Any]
@@ -129,14 +128,9 @@ def _walk(row: Document, rows: Rows, name: str, settings: Settings) -> Iterator[
         elif isinstance(value, dict) and not field.startswith(ROUNDS_PREFIX):
             yield from _walk(value, rows, path, settings)
         elif isinstance(value, list) and value and all(map(_is_number, value)):
-            yield Point(path, settings, SAMPLE_METRIC, median(value), _spread_of_sample(value))
+            yield Point(path, settings, SAMPLE_METRIC, median(value), Estimate.of_median(value).spread)
         elif isinstance(value, list):
             yield from _walk_table([item for item in value if isinstance(item, dict)], rows, path, settings)
-
-
-def _spread_of_sample(values: Sequence[float]) -> tuple[float, float] | None:
-    """Return the confidence interval of the median, or the range of a sample that is too small for one."""
-    return median_interval(values) if len(values) >= PAIRS_MIN else Estimate.of(values).spread
 
 
 def _walk_table(table: Sequence[Document], rows: Rows, name: str, settings: Settings) -> Iterator[Point]:

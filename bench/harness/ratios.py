@@ -4,14 +4,12 @@ The interval is that of the sign test. It assumes no distribution, so a few dist
 """
 
 from collections.abc import Sequence
-from itertools import accumulate
-from math import comb
 from statistics import median
 from typing import NamedTuple
 
-CONFIDENCE = 0.95
-PAIRS_MIN = 6
-"""With fewer pairs, even the whole range of the ratios falls short of CONFIDENCE."""
+from tenfold.chaos.base.comparison import INTERVAL_VALUES_MIN, Estimate
+
+PAIRS_MIN = INTERVAL_VALUES_MIN
 NARROW_WIDTH_SHARE = 0.1
 DIFFERENCE_SHARE_MIN = 0.05
 """Two figures that are closer than this share count as equal, however steady they are."""
@@ -63,11 +61,7 @@ def paired_ratio(values: Sequence[float], baselines: Sequence[float]) -> Ratio:
 
 def median_interval(values: Sequence[float]) -> tuple[float, float]:
     """Return the confidence interval of the median. Raises ValueError for fewer than PAIRS_MIN values."""
-    ordered = sorted(values)
-    count = len(ordered)
-    if count < PAIRS_MIN:
-        raise ValueError(f"a confidence interval needs {PAIRS_MIN} pairs, not {count}")
-    # The probabilities that at most 0, 1, 2, ... of the values lie below the true median.
-    tails = accumulate(comb(count, below) / 2**count for below in range(count))
-    rank = sum(tail <= (1 - CONFIDENCE) / 2 for tail in tails)
-    return ordered[rank - 1], ordered[-rank]
+    interval = Estimate.of_median(values).spread if len(values) >= PAIRS_MIN else None
+    if interval is None:
+        raise ValueError(f"a confidence interval needs {PAIRS_MIN} pairs, not {len(values)}")
+    return interval

@@ -15,8 +15,8 @@ import typer
 from tenfold.bench.harness.points import Rows, every_field
 from tenfold.bench.harness.report import DEFAULT_OUT, Report
 from tenfold.chaos.base.verdicts import Verdict
-from tenfold.chaos.selftest.sim.cli import Minutes, check_minutes, parse_seeds
 from tenfold.chaos.selftest.sim.knobs import CLIENTS
+from tenfold.chaos.sim_cli import Minutes, check_minutes, parse_seeds
 from tenfold.client.cli.command import command
 from tenfold.client.cli.output import Output, note, render_table
 

@@ -1,8 +1,9 @@
 """Decides whether a figure differs between two sets of runs. `chaos run` and `bench diff` both use this.
 
-A figure's *range* reaches from its lowest run to its highest. That two ranges do not overlap says little: with three
-runs on each side, noise alone does that one time in ten, and a report has many figures. So two ranges are *apart* only
-if the gap between them is wider than each of these:
+A figure's *range* reaches from its lowest run to its highest. From six runs on, it is the confidence interval of their
+median, so that more runs narrow it. That two ranges do not overlap says little: with three runs on each side, noise
+alone does that one time in ten, and a report has many figures. So two ranges are *apart* only if the gap between them
+is wider than each of these:
 
 * the figure's resolution, such as one tick for a time that is counted in ticks;
 * 10%, by which a host's speed drifts however steady the runs are;
@@ -15,10 +16,14 @@ a range that begins at zero has one.
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum, StrEnum
-from math import sqrt
+from itertools import accumulate
+from math import comb, sqrt
 from statistics import median
 from typing import NamedTuple
 
+CONFIDENCE = 0.95
+INTERVAL_VALUES_MIN = 6
+"""With fewer values, even their whole range falls short of `CONFIDENCE`."""
 GAP_RATIO_MIN = 1.1
 WIDENING_OF_TWO_RUNS = 3
 """Two runs often lie close together by chance, so their range counts this many times."""
@@ -36,6 +41,8 @@ class Change(StrEnum):
     NOISE_UNKNOWN = "noise unknown"
     UNEQUAL_FAULTS = "unequal faults"
     """A count of an experiment differs, but not for each fault."""
+    DISTORTED = "distorted"
+    """An overloaded host has decided a latency."""
 
 
 class Preference(Enum):
@@ -61,6 +68,17 @@ class Estimate(NamedTuple):
     @classmethod
     def of(cls, values: Sequence[float]) -> Estimate:
         return cls(median(values), (min(values), max(values)) if len(values) > 1 else None, len(values))
+
+    @classmethod
+    def of_median(cls, values: Sequence[float]) -> Estimate:
+        """Like `of`, but with the confidence interval of the median (the sign test's) if there are enough values."""
+        ordered, count = sorted(values), len(values)
+        if count < INTERVAL_VALUES_MIN:
+            return cls.of(values)
+        # The probabilities that at most 0, 1, 2, ... of the values lie below the true median.
+        tails = accumulate(comb(count, below) / 2**count for below in range(count))
+        rank = sum(tail <= (1 - CONFIDENCE) / 2 for tail in tails)
+        return cls(median(values), (ordered[rank - 1], ordered[-rank]), count)
 
 
 @dataclass(frozen=True, slots=True)

@@ -38,6 +38,7 @@ from tenfold.chaos.run_command.options import (
     parse_lock_ttl,
     parse_names,
     parse_required,
+    parse_sync_time,
     parse_workloads,
 )
 from tenfold.chaos.run_command.presets import DEFAULT_PRESET, PRESETS, QUICK_DEFAULTS, Preset
@@ -118,6 +119,8 @@ class RunArguments(RunOptions):
     file: Path | None = None
     in_groups: bool = False
     """Whether the workloads run in groups, one after the other."""
+    sync_time: str | None = None
+    """Set only in the simulator."""
     typed: frozenset[str] = frozenset()
     """The options that were on the command line."""
 
@@ -183,7 +186,7 @@ def _read_experiment_file(path: Path) -> dict[str, object]:
     }
 
 
-def to_options(arguments: RunArguments) -> Options:
+def to_options(arguments: RunArguments, *, is_variant: bool = False) -> Options:
     """Return the options of the experiment. Raises InvalidArgument for a bad argument, or for two that conflict."""
     from tenfold.chaos.selftest import experiment
     from tenfold.chaos.selftest.workloads.requirements import require_file_for_client_faults, require_timing_checks
@@ -203,8 +206,9 @@ def to_options(arguments: RunArguments) -> Options:
     has_rounds = any(map(runs_in_rounds, faults))
     if "rounds" in arguments.typed and not has_rounds:
         raise invalid("--rounds", "applies only to faults that run in rounds, such as power; use --duration instead")
-    # Frequent flushes would save what --no-sync is meant to lose.
-    small_limits = arguments.sync and not arguments.shipped_limits
+    is_variant |= arguments.sync_time is not None
+    # Frequent flushes would save what --no-sync is meant to lose, and would distort the figures of a variant.
+    small_limits = arguments.sync and not arguments.shipped_limits and not is_variant
     return experiment.Options(
         nodes=arguments.nodes,
         replicas=replicas,
@@ -224,6 +228,8 @@ def to_options(arguments: RunArguments) -> Options:
         sync=arguments.sync,
         rate=arguments.rate,
         is_quick=arguments.quick,
+        is_variant=is_variant,
+        simulated_sync_ms=parse_sync_time(arguments.sync_time),
         fails_fast=arguments.fail_fast,
         file=str(arguments.file or ""),
         has_faults_of_file=arguments.file is not None and "faults" not in arguments.typed,

@@ -2,6 +2,7 @@
 
 import copy
 import inspect
+import shlex
 from typing import Annotated, Any
 
 import typer
@@ -9,9 +10,10 @@ import typer
 from tenfold.chaos.run_command.arguments import RunOptions, resolve
 from tenfold.chaos.run_command.presets import PRESETS
 from tenfold.chaos.run_command.run import run
-from tenfold.chaos.run_command.variants import INTEGER_OPTIONS, split_variants
+from tenfold.chaos.run_command.variants import INTEGER_OPTIONS, split_variants, typed_words
 from tenfold.client.cli.command import was_passed
 from tenfold.client.cli.output import Output
+from tenfold.cluster.faults.commands import RUN
 
 PRESETS_HELP = "\n".join(["Presets:", *(f"{name}: {preset.summary}" for name, preset in PRESETS.items())])
 HEADINGS = {"nodes": "Cluster", "repeat": "Further options"}
@@ -31,8 +33,10 @@ async def run_command(output: Output, context: typer.Context, **options: Any) ->
     if varied is None and arguments.repeat is None:
         return await run(arguments, output)
     from tenfold.chaos.run_command.compare import compare
+    from tenfold.chaos.run_command.comparison import Comparison
 
-    return await compare(varied, variants, output)
+    words = [*RUN.split(), *typed_words(context, {"seed", "repeat", "out", "junit", "json"}), "--repeat", "1"]
+    return await compare(Comparison(varied, variants, lambda seed: f"{shlex.join(words)} --seed {seed}"), output)
 
 
 def _create_signature() -> inspect.Signature:

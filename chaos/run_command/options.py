@@ -16,9 +16,12 @@ from tenfold.chaos.selftest.workloads.registry import (
 )
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.faults.commands import RUN, describe_other_commands
+from tenfold.cluster.faults.durations import to_seconds
 from tenfold.cluster.ring.zones import ZONES_MIN
 from tenfold.cluster.service_names import respell
 from tenfold.cluster.topology import Topology
+
+SYNC_TIME_S_MAX = 0.2
 
 Experiment = Annotated[
     str | None,
@@ -119,6 +122,17 @@ def parse_lock_ttl(text: str | None, workloads: Iterable[str]) -> int | None:
     if LOCK_WORKLOAD not in workloads:
         raise invalid("lock_ttl", f"applies only to the workload {LOCK_WORKLOAD}")
     return ttl_ms
+
+
+def parse_sync_time(text: str | None) -> float:
+    """Return `--sync-time` in milliseconds, or 0. Raises InvalidArgument."""
+    if text is None:
+        return 0.0
+    if not text.endswith("s") or not 0 < (seconds := to_seconds("sync_time", text)) <= SYNC_TIME_S_MAX:
+        raise invalid(
+            "sync_time", f"{text!r} must have a unit, and be above 0 and at most {1000 * SYNC_TIME_S_MAX:g}ms"
+        )
+    return round(1000 * seconds, 6)
 
 
 def parse_required(text: str | None, workloads: Iterable[str]) -> tuple[str, ...]:

@@ -57,7 +57,7 @@ PRESETS = {
     "replicas": Preset("Keys while the replication factor changes.", {"faults": "replicas"}),
     "zone": Preset(
         "Keys and locks while each zone is killed, and then cut off with its clients.",
-        {"workload": "kv,lock", "faults": "zone", "nodes": 6, "zones": "a,b,c", "rounds": 1},
+        {"workload": "kv,lock", "faults": "zone", "nodes": 6, "shards": 6, "zones": "a,b,c", "rounds": 1},
     ),
     "any": Preset("Only what the options name.", {}),
 }

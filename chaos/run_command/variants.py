@@ -1,16 +1,19 @@
-"""The options of `tenfold chaos run` that take several values, and the variants that those values stand for."""
+"""The options of `chaos run` and `sim run` that take several values, and the variants that those values stand for."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from typing import Any, NamedTuple
 
+import typer
+
+from tenfold.client.cli.command import was_passed
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.faults.durations import to_seconds
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.topology import ELECTION_TIMEOUT_MS_MAX, ELECTION_TIMEOUT_MS_MIN
 
 INTEGER_OPTIONS = ("nodes", "replicas", "shards")
-VARIABLE_OPTIONS = (*INTEGER_OPTIONS, "election_timeout", "leaders", "lock_ttl")
+VARIABLE_OPTIONS = (*INTEGER_OPTIONS, "election_timeout", "leaders", "lock_ttl", "sync_time")
 VALUES_MAX = 6
 """More columns fit neither a terminal nor the page."""
 INTEGER = re.compile(r"[+-]?[0-9]{1,9}")
@@ -22,6 +25,19 @@ class Choice(NamedTuple):
     value: int | str | None
     options: Mapping[str, Any]
     note: str = ""
+
+
+def typed_words(context: typer.Context, except_for: Container[str]) -> list[str]:
+    """Return the words of the command line after the command's name, except for these parameters."""
+    words: list[str] = []
+    for parameter in context.command.params:
+        if (name := parameter.name) and name not in except_for and was_passed(context, name):
+            value = context.params[name]
+            if isinstance(value, bool):
+                words.append((parameter.opts if value else parameter.secondary_opts)[0])
+            else:
+                words += [*parameter.opts[: parameter.param_type_name == "option"], str(value)]
+    return words
 
 
 def split_variants(options: Mapping[str, Any]) -> tuple[str | None, list[Choice]]:

@@ -141,7 +141,7 @@ class ExperimentFile:
 
     def _require_processes(self, name: str, value: Value) -> None:
         if self._command != RUN:
-            raise value.error(f"`{self._command}` has no holder processes; use `{RUN}` for {name}")
+            raise value.error(f"`{self._command}` has holder processes only in a comparison; use `{RUN}` for {name}")
 
     def _add_random_fault(self, value: Value) -> None:
         written = (name_of_fault(value) if value.is_mapping else value).text()

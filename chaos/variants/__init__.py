@@ -1,4 +1,4 @@
-"""Compares experiments that differ in their settings, for `chaos run` and `bench diff`.
+"""Compares experiments that differ in their settings, for `chaos run`, `sim run` and `bench diff`.
 
 A *variant* is one set of settings, with the runs that were made of it. The first variant is the *baseline*, with which
 each other one is compared.

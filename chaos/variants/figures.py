@@ -20,6 +20,7 @@ from tenfold.chaos.selftest.checkers.outages import completed_requests, waits_on
 from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.checkers.stability import CAMPAIGN, LED
 from tenfold.chaos.selftest.history import History, Operation
+from tenfold.chaos.selftest.recovery.write_cost import WRITE_COST
 from tenfold.chaos.selftest.report.lock_waits import waits_of
 from tenfold.chaos.selftest.report.node_faults import count_all_faults, of_nodes
 from tenfold.chaos.selftest.report.operation_series import has_failed, is_unknown
@@ -36,6 +37,8 @@ class Figure(NamedTuple):
     label: str
     scale: Scale
     grows_with_faults: bool = False
+    is_latency: bool = False
+    """Whether an overloaded host distorts it."""
 
     def format(self, value: float) -> str:
         if not self.name.endswith("_ms"):
@@ -50,6 +53,7 @@ REQUESTS = Scale(Preference.LOWER, resolution=5)
 MEDIAN = Scale(Preference.LOWER, resolution=0.25)
 TAIL = Scale(Preference.LOWER, resolution=10)
 """The scheduler of the host delays single requests by this much."""
+COST = Scale(Preference.LOWER, resolution=0.2)
 OUTAGE = Figure("max_unavailable_ms", "longest outage", TWO_TICKS)
 FAULTS = Figure("faults", "faults of nodes", Scale(Preference.NEITHER))
 FIGURES = (
@@ -57,12 +61,16 @@ FIGURES = (
     # A lost write is never noise, however much their number varies.
     Figure("acknowledged_lost", "lost writes", Scale(Preference.LOWER, typical_ratio=1)),
     OUTAGE,
+    Figure("write_ms", "latency of a write", MEDIAN, is_latency=True),
+    Figure("messages_per_write", "messages per write", COST),
+    Figure("syncs_per_write", "syncs per write", COST),
+    Figure("bytes_per_write", "bytes between nodes per write", COST),
     Figure("failed", "failed requests", REQUESTS, grows_with_faults=True),
     Figure("unknown", "unknown outcomes", REQUESTS, grows_with_faults=True),
-    Figure("p50_before_ms", "median latency before the faults", MEDIAN),
-    Figure("p99_before_ms", "p99 latency before the faults", TAIL),
-    Figure("p50_during_ms", "median latency during the faults", MEDIAN),
-    Figure("p99_during_ms", "p99 latency during the faults", TAIL),
+    Figure("p50_before_ms", "median latency before the faults", MEDIAN, is_latency=True),
+    Figure("p99_before_ms", "p99 latency before the faults", TAIL, is_latency=True),
+    Figure("p50_during_ms", "median latency during the faults", MEDIAN, is_latency=True),
+    Figure("p99_during_ms", "p99 latency during the faults", TAIL, is_latency=True),
     # A split vote adds an election.
     Figure("elections", "elections", Scale(Preference.LOWER, resolution=1), grows_with_faults=True),
     Figure("lock_wait_ms", "longest wait for a lock", TWO_TICKS),
@@ -74,7 +82,10 @@ WRITE_FROM_ZONE = "write_from_{}_ms"
 def list_figures(names: Iterable[str]) -> list[Figure]:
     """Return `FIGURES`, and then a figure for each zone whose writes are among the measured `names`."""
     matches = (re.fullmatch(WRITE_FROM_ZONE.format("(.+)"), name) for name in sorted(set(names)))
-    return [*FIGURES, *(Figure(match[0], f"a write from zone {match[1]}", MEDIAN) for match in matches if match)]
+    return [
+        *FIGURES,
+        *(Figure(match[0], f"a write from zone {match[1]}", MEDIAN, is_latency=True) for match in matches if match),
+    ]
 
 
 def measure(history: History, check: CheckResult) -> dict[str, float]:
@@ -90,6 +101,7 @@ def measure(history: History, check: CheckResult) -> dict[str, float]:
         "max_unavailable_ms": None if history.program else result.max_unavailable_ms,
         "failed": sum(map(has_failed, history.operations)),
         "unknown": sum(map(is_unknown, history.operations)),
+        **next((event.result for event in history.cluster_events if event.f == WRITE_COST), {}),
         **_measure_latencies(history, check),
         "elections": _count_elections(history),
         "lock_wait_ms": max(lock_waits_ms, default=None),

@@ -35,7 +35,8 @@ NOT_MEASURED = "not measured"
 METHOD = (
     "Each figure is the median of the runs, with the lowest and the highest in parentheses. A variant is better or "
     "worse than the first only if the gap between their ranges is wider than the ranges themselves, than 10%, and than "
-    "the figure's resolution. A latency counts each request for as long as it waited."
+    "the figure's resolution. From six runs on, the confidence interval of the median counts as the range. The cost of "
+    "a write is that of single puts in a calm cluster. Any other latency counts a request for as long as it waited."
 )
 TONES: dict[Verdict, Literal["good", "warning", "bad"]] = {
     Verdict.OK: "good",
@@ -54,9 +55,7 @@ def summarize(results: Results) -> str:
 def _summarize_variant(results: Results, variant: Variant) -> str:
     baseline = results.baseline
     if min(len(variant.runs), len(baseline.runs)) == 1:
-        return (
-            f"A single run has no range, so {variant.label} may differ from {baseline.label} by chance; use --repeat 3."
-        )
+        return f"A single run has no range, so {variant.label} may differ from {baseline.label} by chance."
     rated = {rating: [figure.label for figure in results.rated(variant, rating)] for rating in Rating}
     clauses = [f"{rating} in {', '.join(labels)}" for rating, labels in rated.items() if labels]
     if not clauses:
@@ -138,6 +137,7 @@ def _build_report(directory: Path, results: Results) -> Document:
         tone=TONES[results.verdict],
         sentence=summarize(results),
         notes=_list_notes(results),
+        warning=results.warning,
         figures=[
             (f"Longest outage of {variant.label}{', median' if estimate.spread else ''}", OUTAGE.format(estimate.value))
             for variant in results.variants
@@ -151,6 +151,7 @@ def _build_report(directory: Path, results: Results) -> Document:
             zones_section(variant.runs[0].zones, f"Zones in the first run of {variant.label}")
             for variant in results.variants
         ),
+        section("Shards that answer nothing", introduction, _stack(page, results, lambda charts: charts.silent_shards)),
         section("Requests per second", introduction, _stack(page, results, lambda charts: charts.throughput)),
         section(
             "Latency in the slowest shard",

@@ -23,13 +23,21 @@ class Variant:
         return worst_verdict(run.verdict for run in self.runs)
 
     def estimate(self, figure: Figure) -> Estimate | None:
-        values = [run.figures[figure.name] for run in self.runs if figure.name in run.figures]
-        return Estimate.of(values) if values else None
+        return Estimate.of(values) if (values := self.values(figure)) else None
+
+    def values(self, figure: Figure) -> list[float]:
+        return [run.figures[figure.name] for run in self.runs if figure.name in run.figures]
+
+    @property
+    def overloaded_runs(self) -> int:
+        return sum(run.was_overloaded for run in self.runs)
 
     def estimate_at(self, figure: Figure, faults: float) -> Estimate:
         """Return a measured figure as it would be with this many faults, if it grew in proportion to them."""
         measured = (run.figures for run in self.runs if figure.name in run.figures)
-        return Estimate.of([figures[figure.name] * faults / max(1, figures[FAULTS.name]) for figures in measured])
+        return Estimate.of_median(
+            [figures[figure.name] * faults / max(1, figures[FAULTS.name]) for figures in measured]
+        )
 
 
 class Cell(NamedTuple):
@@ -46,7 +54,7 @@ class Cell(NamedTuple):
 
 @dataclass(frozen=True)
 class Results:
-    """`varied` names the option in which the variants differ, if `chaos run` has varied one."""
+    """`varied` names the option in which the variants differ, if a command has varied one."""
 
     variants: Sequence[Variant]
     varied: str | None = None
@@ -61,6 +69,14 @@ class Results:
     @property
     def verdict(self) -> Verdict:
         return worst_verdict([*(variant.verdict for variant in self.variants), *self.unfinished])
+
+    @property
+    def warning(self) -> str:
+        """Names an overloaded host, if there was one."""
+        overloaded = sum(variant.overloaded_runs for variant in self.variants)
+        runs = sum(len(variant.runs) for variant in self.variants)
+        effect = "That lengthens outages, and no latency is rated. `tenfold sim run` compares on any host."
+        return f"The host was overloaded in {overloaded} of {runs} runs. {effect}" if overloaded else ""
 
     @property
     def figures(self) -> list[Figure]:
@@ -87,7 +103,10 @@ class Results:
             return None
         if variant is self.baseline or baseline is None:
             return Cell(estimate, None)
-        comparison = compare(baseline, estimate, figure.scale)
+        own, other = (Estimate.of_median(one.values(figure)) for one in (variant, self.baseline))
+        comparison = compare(other, own, figure.scale)
+        if figure.is_latency and (variant.overloaded_runs or self.baseline.overloaded_runs):
+            return Cell(estimate, comparison._replace(change=Change.DISTORTED))
         if figure.grows_with_faults and (comparison.is_apart or comparison.is_notable):
             faults = max(1, self.baseline.runs[0].figures[FAULTS.name])
             scaled_baseline = self.baseline.estimate_at(figure, faults)
@@ -108,7 +127,7 @@ class Results:
             "varied": self.varied,
             "settings": self.common_settings,
             "variants": list(map(self._variant_document, self.variants)),
-            "notes": list(self.notes),
+            "notes": list(filter(None, [self.warning, *self.notes])),
         }
 
     def _variant_document(self, variant: Variant) -> dict[str, object]:

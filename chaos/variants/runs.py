@@ -13,10 +13,12 @@ from pathlib import Path
 import msgspec
 
 from tenfold.chaos.base.outage import Outage, headline_outages
+from tenfold.chaos.base.report.clock import counting_from
 from tenfold.chaos.base.report.page import Series, Span
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.nemesis.entry import Entry
 from tenfold.chaos.selftest.checkers.outages import completed_requests
+from tenfold.chaos.selftest.checkers.overload import DISTORTING_SHARE
 from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.experiment import HISTORY, Options
 from tenfold.chaos.selftest.experiment.artifacts import read_checkable_history
@@ -38,8 +40,9 @@ REQUIRED_OPTIONS = frozenset({"nodes", "replicas", "shards", "rounds"})
 
 @dataclass(frozen=True)
 class Charts:
-    """The course of a run. Times count from the start of its timeline, or else from its first request."""
+    """The course of a run. Times count from the zero of its own report."""
 
+    silent_shards: list[Series]
     throughput: list[Series]
     latency: list[Series]
     faults: list[Span]
@@ -61,6 +64,7 @@ class Run:
     zones: Zones
     charts: Charts
     command: str
+    was_overloaded: bool
 
 
 def run_folder(number: int) -> str:
@@ -69,6 +73,8 @@ def run_folder(number: int) -> str:
 
 def summarize_run(directory: Path, history: History, check: CheckResult) -> Run:
     """Raises msgspec.ValidationError if the history's options are not those of an experiment."""
+    with counting_from(check.zero_s):
+        faults = describe_faults(of_nodes(main_faults(history, check)))
     return Run(
         directory=directory,
         seed=history.header.seed,
@@ -76,11 +82,12 @@ def summarize_run(directory: Path, history: History, check: CheckResult) -> Run:
         finding=next(iter([*check.violations, *check.undecided]), ""),
         settings=describe_settings(msgspec.convert(history.header.options, Options)),
         figures=measure(history, check),
-        faults=describe_faults(of_nodes(main_faults(history, check))),
+        faults=faults,
         longest_outage=max(headline_outages(check.outages), key=attrgetter("duration_s"), default=None),
         zones=check.zones,
         charts=_draw(history, check),
         command=repeat_command(history.header),
+        was_overloaded=check.overloaded_share >= DISTORTING_SHARE,
     )
 
 
@@ -96,17 +103,18 @@ def describe_settings(options: Options) -> dict[str, str]:
         "leaders": topology.leaders,
         "election timeout": f"{topology.election_timeout_s:g}s",
         "lock TTL": f"{options.lock_ttl_ms / 1000:g}s" if options.lock_ttl_ms else "",
+        "sync time": f"{options.simulated_sync_ms:g}ms" if options.simulated_sync_ms else "",
         "fsync": "" if options.sync else "off",
         "fencing": "" if options.fencing else "off",
-        "limits": "" if options.small_limits else "shipped",
+        "limits": "" if options.small_limits or options.is_variant else "shipped",
         "planted bug": options.bug,
         "workload": ",".join(map(shown_workload_name, options.workloads)),
         "rate": f"{options.rate}/s" if options.rate else "",
         "duration": f"{options.duration_s:g}s",
         "quick": "on" if options.is_quick else "",
         "rounds": str(options.rounds or ""),
-        "faults": ",".join(options.faults),
-        "timeline": "; ".join(map(_describe_entry, options.timeline)),
+        "faults": ",".join([*options.fixed_faults, *options.faults]),
+        "timeline": "; ".join(map(_describe_entry, options.timeline if options.file else ())),
     }
 
 
@@ -127,7 +135,7 @@ def _describe_entry(entry: Entry) -> str:
 def _draw(history: History, check: CheckResult) -> Charts:
     requests = completed_requests(history)
     load = [request for request in requests if not request.final]
-    zero_s = check.zero_s or min((request.invoked_ns for request in load), default=0) / 1e9
+    zero_s = check.zero_s
     end_s = max((request.done_ns for request in load), default=history.end_ns) / 1e9
 
     def shift(series: Series) -> Series:
@@ -139,7 +147,23 @@ def _draw(history: History, check: CheckResult) -> Charts:
         Span(fault.start_ns / 1e9 - zero_s, fault.end_ns / 1e9 - zero_s, fault.label)
         for fault in merge_by_entry(main_faults(history, check))
     ]
-    return Charts(list(map(shift, throughput)), list(map(shift, latency)), faults, end_s - zero_s)
+    silent = _count_silent_shards(headline_outages(check.outages), end_s - zero_s)
+    return Charts([silent], list(map(shift, throughput)), list(map(shift, latency)), faults, end_s - zero_s)
+
+
+def _count_silent_shards(outages: Sequence[Outage], end_s: float) -> Series:
+    """Return the number of shards that are in an outage, as a line of steps."""
+    changes = sorted(
+        (round(min(max(time_s, 0.0), end_s), 3), change)
+        for outage in outages
+        for time_s, change in ((outage.start_s, 1), (outage.start_s + outage.duration_s, -1))
+    )
+    points: list[tuple[float, float | None]] = [(0.0, 0)]
+    count = 0
+    for time_s, change in changes:
+        points += [(time_s, count), (time_s, count + change)]
+        count += change
+    return Series("shards", [*points, (round(end_s, 3), 0)], "bad")
 
 
 # -- kept runs ---------------------------------------------------------------------------------------------------------

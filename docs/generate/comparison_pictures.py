@@ -1,7 +1,7 @@
 """`python -m docs.generate.comparison_pictures` runs the commands of the tutorial on settings, and takes its pictures.
 
 Each `sh` block that a picture follows is run as it is written, in an empty directory. The picture is the top of the
-page that it leaves. This needs Chromium, about 25 minutes, and an idle host.
+page that it leaves. This needs Chromium, about ten minutes, and an idle host for the last picture.
 """
 
 import re

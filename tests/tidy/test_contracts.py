@@ -77,7 +77,7 @@ VIOLATIONS = [
     ),
     (
         "start-up",
-        "chaos/selftest/sim/cli.py",
+        "chaos/sim_cli.py",
         "import tenfold.chaos.selftest.services.kv",
         "tenfold.chaos.selftest.services.kv",
     ),

@@ -17,7 +17,7 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from tenfold.bench.harness.drivers.distributions import ZIPF_EXPONENT
-from tenfold.bench.harness.ratios import CONFIDENCE, Figure, Ratio
+from tenfold.bench.harness.ratios import Figure, Ratio
 from tenfold.bench.harness.text import divide_ms, format_ms, format_range_ms, format_replicas
 from tenfold.bench.studies.replication.cases import (
     BASE_REPLICAS,
@@ -37,6 +37,7 @@ from tenfold.bench.studies.replication.plan import COMBINED_TOPIC, MANY_CALLERS,
 from tenfold.bench.studies.replication.recovery import PAIR_BYTES, PUTS_PER_S
 from tenfold.bench.studies.replication.results import TOLERANCE_MS, TOLERANCE_SHARE, TOO_NOISY, Results
 from tenfold.bench.studies.replication.testbed import BLOB_BYTES
+from tenfold.chaos.base.comparison import CONFIDENCE
 
 NO_CLEAR_DIFFERENCE = "and the rounds show no clear difference"
 UNCONFIRMED = "but the rounds vary too much to confirm that difference"

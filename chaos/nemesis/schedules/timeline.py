@@ -50,7 +50,9 @@ async def due_times(entry: Entry, elapsed_s: Callable[[], float], until_s: float
             yield at_s
 
 
-def draw_times(requested: Sequence[Entry], timeline: Sequence[Entry], duration_s: float, seed: int) -> Iterator[Entry]:
+def draw_times(
+    requested: Sequence[Entry], timeline: Sequence[Entry], duration_s: float, seed: int, first_s: float = 0.0
+) -> Iterator[Entry]:
     """Yield the requested faults in turn at random times, clear of each other and of the timeline's outages."""
     generator = random_for(seed, "times")
     outages = sorted(
@@ -59,7 +61,7 @@ def draw_times(requested: Sequence[Entry], timeline: Sequence[Entry], duration_s
         if has_effect(entry.kind, Effect.TAKES_DOWN)
         for at_s in takewhile(lambda at_s: at_s < duration_s, entry.times_s())
     )
-    at_s = generator.random()
+    at_s = first_s + generator.random()
     for entry in shuffled_cycle(requested, generator):
         for_s = entry.for_s or draw_length_s(generator)
         for start_s, end_s in outages:

@@ -1,13 +1,24 @@
-"""Describes the cluster of a history in one line, for the heading of a report."""
+"""Describes the cluster of a history for its header, and in one line for the heading of a report."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 import msgspec
 
 from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.selftest.history import Header
+from tenfold.cluster.ring.zones import zones_of
 from tenfold.cluster.topology import Topology
 from tenfold.cluster.types import META_SHARD
+from tenfold.proto.gen.meta_pb2 import ShardMap
+
+
+def describe_layout(shard_map: ShardMap, nodes: Sequence[str]) -> dict[str, object]:
+    """Return the nodes, the replicas of each shard, the election timeout and the zones, for a header."""
+    replicas = {str(shard.id): [replica.node for replica in shard.replicas] for shard in shard_map.shards}
+    data_shards = len(shard_map.shards) - 1  # without the metadata shard
+    timeout_s = Topology.of(shard_map).election_timeout_s
+    layout = {"nodes": nodes, "shards": data_shards, "replicas": replicas, "election_timeout_s": timeout_s}
+    return layout | ({"zones": zones} if (zones := zones_of(shard_map)) else {})
 
 
 def describe_settings(header: Header) -> str:
@@ -36,3 +47,5 @@ def _settings(header: Header) -> Iterator[str]:
         yield f"election timeout {timeout_s:g} s"
     if header.options.get("sync") is False:
         yield "no fsync"
+    if sync_ms := header.options.get("simulated_sync_ms"):
+        yield f"simulated with syncs of {sync_ms:g} ms"

@@ -22,6 +22,7 @@ import msgspec
 
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
 from tenfold.chaos.selftest.checkers.result import CheckResult, Progress
+from tenfold.chaos.selftest.checkers.settings import describe_layout
 from tenfold.chaos.selftest.experiment.forecast import CHECKING
 from tenfold.chaos.selftest.experiment.options import Options
 from tenfold.chaos.selftest.history import (
@@ -37,8 +38,6 @@ from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.layout import MASTER_KEYS, Layout
 from tenfold.cluster.local.node_log import copy_log
-from tenfold.cluster.ring.zones import zones_of
-from tenfold.cluster.topology import Topology
 
 HISTORY = "history.jsonl"
 LOGS = "logs"
@@ -63,12 +62,7 @@ def write_options(options: Options, directory: Path) -> None:
 
 async def describe_cluster(cluster: ClusterHandle) -> dict[str, object]:
     """Return the nodes, the replicas of each shard and the election timeout, for the header of a history."""
-    shard_map = await cluster.shard_map()
-    replicas = {str(shard.id): [replica.node for replica in shard.replicas] for shard in shard_map.shards}
-    data_shards = len(shard_map.shards) - 1  # without the metadata shard
-    timeout_s = Topology.of(shard_map).election_timeout_s
-    layout = {"nodes": cluster.nodes, "shards": data_shards, "replicas": replicas, "election_timeout_s": timeout_s}
-    return layout | ({"zones": zones} if (zones := zones_of(shard_map)) else {})
+    return describe_layout(await cluster.shard_map(), cluster.nodes)
 
 
 def read_checkable_history(path: Path) -> History:

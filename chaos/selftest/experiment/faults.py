@@ -240,17 +240,15 @@ class FaultPhase:
         The workloads rest for the repeats too, because their load is what makes a probe late.
         """
 
-        repeat = schedule.repeat_missed_failovers if self.options.repeats_failovers else _do_nothing
-
         async def repeat_and_kill() -> bool:
             if self.options.has_tour:
                 await self.inspect()
-            await repeat()
+            await schedule.repeat_missed_failovers()
             return await schedule.add_plain_kill()
 
         wants_idle_kill = schedule.has_killed and self._has_idle_faults
         if not (wants_idle_kill and await inject_while_idle(self.workloads, repeat_and_kill, self.recorder)):
-            await repeat()
+            await schedule.repeat_missed_failovers()
 
     @property
     def _has_idle_faults(self) -> bool:

@@ -8,6 +8,7 @@ from tenfold.chaos.nemesis.catalog import fault_named, has_effect
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.nemesis.entry import Entry
 from tenfold.chaos.nemesis.failover import Moment
+from tenfold.chaos.selftest.history import Json
 from tenfold.chaos.selftest.workloads.registry import DEFAULT_WORKLOAD
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology
@@ -18,6 +19,9 @@ REPAIR_AFTER_S_WITH_OTHER_FAULTS = 20.0
 """The same delay if other faults run too. It is longer, so that a temporary fault does not start a repair."""
 RATE_PER_S = 800.0
 """Operations per second of all workloads together."""
+VARIANT_SHARD_RATE_PER_S = 6.0
+VARIANT_RATE_PER_S_MAX = 120.0
+"""A comparison asks each shard often enough to time an outage, and is still cheap to simulate."""
 CROWDED_WORKLOADS_MIN = 10
 """So many workloads saturate two cores."""
 FULL_RATE_WORKLOADS_MAX = 4
@@ -69,7 +73,13 @@ class Options(msgspec.Struct, frozen=True):
     is_quick: bool = False
     """Whether the run leaves out what takes long and seldom finds a bug, such as the repeats of missed failovers."""
     is_variant: bool = False
-    """Whether the run is compared with others that have another value of one option."""
+    """Whether the run is compared with others. It then has a light load over many keys, and no probes."""
+    fixed_faults: tuple[str, ...] = ()
+    """The faults that a comparison has turned into entries of the timeline."""
+    simulated_sync_ms: float = 0.0
+    """The mean time of a sync if the run is simulated, and 0 on real processes."""
+    command: str = ""
+    """The command that repeats a run of a comparison."""
     fails_fast: bool = False
     """Whether the faults end as soon as the running process knows of a violation."""
     rate: int | None = None
@@ -98,10 +108,9 @@ class Options(msgspec.Struct, frozen=True):
     def has_random_faults(self) -> bool:
         return not all(fault_named(name).rounds for name in self.faults)
 
-    @property
-    def repeats_failovers(self) -> bool:
-        """Whether missed failovers are repeated. Their number depends on the settings, so variants would differ."""
-        return not self.is_variant or bool(self.require)
+    def for_header(self) -> dict[str, Json]:
+        """Return the options in the header of the history."""
+        return {**msgspec.to_builtins(self), "lying_clocks": self.has_effect(Effect.SKEWS_CLOCK)}
 
     @property
     def share_s(self) -> float:
@@ -161,6 +170,8 @@ class Options(msgspec.Struct, frozen=True):
         """What must change for the run to get probes and sequences, or ""."""
         if self.is_crowded:  # On a saturated host, most probes miss their occasion.
             return f"run fewer than {CROWDED_WORKLOADS_MIN} workloads at once"
+        if self.is_variant:  # A staged failover would move a fault.
+            return "run `tenfold chaos run` without a comparison"
         if self.measures_zones:
             return "pass --rate, without which the fault zone runs only a light load"
         return "run `tenfold chaos run`" if self.is_brief else ""
@@ -169,8 +180,8 @@ class Options(msgspec.Struct, frozen=True):
     def intensity(self) -> float:
         """The share of its usual rate at which a workload runs, unless `rate` sets its pace."""
         if not self.has_many_workloads:
-            return REDUCED_INTENSITY if self.measures_zones else 1.0
-        is_reduced = self.rate is None or self.is_crowded or self.favours_sequences
+            return REDUCED_INTENSITY if self.measures_zones or self.is_variant else 1.0
+        is_reduced = self.rate is None or self.is_variant or self.is_crowded or self.favours_sequences
         return REDUCED_INTENSITY if is_reduced else SELF_PACED_INTENSITY
 
     @property
@@ -181,7 +192,9 @@ class Options(msgspec.Struct, frozen=True):
     @property
     def workload_rate_per_s(self) -> float:
         """The operations per second of each workload."""
-        return (self.rate or self.intensity * RATE_PER_S) / len(self.workloads)
+        variant_per_s = min(VARIANT_SHARD_RATE_PER_S * self.shards, VARIANT_RATE_PER_S_MAX)
+        usual_per_s = variant_per_s if self.is_variant else self.intensity * RATE_PER_S
+        return (self.rate or usual_per_s) / len(self.workloads)
 
     @property
     def repair_after_s(self) -> float | None:

@@ -10,8 +10,6 @@ from itertools import cycle, islice
 from pathlib import Path
 from typing import NamedTuple
 
-import msgspec
-
 from tenfold.chaos.base.convergence import RecoveryError
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
 from tenfold.chaos.base.report.markup import format_count
@@ -63,12 +61,19 @@ from tenfold.chaos.selftest.recovery.limits import use_small_limits
 from tenfold.chaos.selftest.recovery.monitor import RecoveryMonitor
 from tenfold.chaos.selftest.recovery.node_logs import NodeLogs
 from tenfold.chaos.selftest.recovery.protocol_canary import ProtocolCanary
+from tenfold.chaos.selftest.recovery.write_cost import record_write_cost
 from tenfold.chaos.selftest.recovery.zone_writers import ZoneWriters
 from tenfold.chaos.selftest.scenarios.failovers import FailoverProbes
 from tenfold.chaos.selftest.scenarios.runner import ScenarioRunner
 from tenfold.chaos.selftest.tap.connections import follow_partitions
 from tenfold.chaos.selftest.waiting import wait_with_progress
-from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, run_together, start_task, start_task_in_zone
+from tenfold.chaos.selftest.workloads.generic.clients import (
+    CLIENTS,
+    BaseWorkload,
+    run_together,
+    start_task,
+    start_task_in_zone,
+)
 from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, FinalCheck, ProcessContext, WorkloadContext
 from tenfold.chaos.selftest.workloads.registry import load_spec, shown_workload_name
 from tenfold.client.clusters import create_client
@@ -78,8 +83,6 @@ from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.local.power import prepare_for_power_cuts
 from tenfold.cluster.ring.zones import zones_of
 from tenfold.cluster.topology import Topology
-
-CLIENTS = 4
 
 
 class Outcome(NamedTuple):
@@ -234,6 +237,8 @@ class _Experiment:
                 await stack.enter_async_context(watching)
                 slots = await open_client_slots(stack, self._cluster, self._links)
                 await stack.enter_async_context(self._canary_client)
+                if self._options.is_variant:
+                    await self._record_write_cost(recorder, slots)
                 await self._inject_while_idle(recorder)
                 await stack.enter_async_context(self._open_workloads)
                 context = self._create_context(recorder, slots, await find_client_zones(self._cluster))
@@ -245,14 +250,20 @@ class _Experiment:
 
     async def _make_header(self) -> Header:
         """Return the history's header: the options and the cluster's layout."""
-        options = msgspec.to_builtins(self._options)
-        options["lying_clocks"] = self._options.has_effect(Effect.SKEWS_CLOCK)
-        return make_header(self._options.seed, options, await describe_cluster(self._cluster))
+        return make_header(self._options.seed, self._options.for_header(), await describe_cluster(self._cluster))
 
     async def _create_nemesis(self, recorder: Recorder, worker_pools: Sequence[PausableWorkers] = ()) -> Nemesis:
         timeout_s = Topology.of(await self._cluster.shard_map()).election_timeout_s
         target = RealTarget(self._cluster, worker_pools, clients=self._links, election_timeout_s=timeout_s)
         return Nemesis(target, recorder, self._progress)
+
+    async def _record_write_cost(self, recorder: Recorder, slots: Sequence[ClientSlot]) -> None:
+        """Wait until the new cluster is at rest, so that all variants start alike, and measure its writes."""
+        cluster = self._cluster
+        assert isinstance(cluster, LocalCluster), "a comparison has temporary clusters"
+        await cluster.rebalance()
+        await cluster.wait_for_preferred_leaders()
+        await record_write_cost(recorder, slots, self._options.shards, cluster)
 
     async def _inject_while_idle(self, recorder: Recorder) -> None:
         """Inject each fault that needs idle shards once before the workloads start. Raises RecoveryError.
@@ -293,7 +304,7 @@ class _Experiment:
             small_limits=options.small_limits,
         )
         rate_per_s = workload_rate_beside_sequences(options) if self._favours_sequences else options.workload_rate_per_s
-        return WorkloadContext(recorder, slots, options.shards, options.seed, rate_per_s, processes)
+        return WorkloadContext(recorder, slots, options.shards, options.seed, rate_per_s, processes, options.is_variant)
 
     async def _open_all(self, context: WorkloadContext) -> list[BaseWorkload]:
         """Open the workloads, the canaries, the sequences and the scenarios, and return them in that order."""
@@ -367,9 +378,8 @@ class _Experiment:
         worker_pools = [workload for workload in workloads if isinstance(workload, PausableWorkers)]
         nemesis = await self._create_nemesis(recorder, worker_pools)
         specs = [load_spec(name) for name in self._options.workloads]
-        checks = [
-            check for spec in specs for check in spec.final_checks if not (check.runs_alone and self._options.is_quick)
-        ]
+        is_short = self._options.is_quick or self._options.is_variant
+        checks = [check for spec in specs for check in spec.final_checks if not (check.runs_alone and is_short)]
         compares_under_load = self._options.compares_under_load
         try:
             async with AsyncExitStack() as observers:

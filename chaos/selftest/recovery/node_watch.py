@@ -8,11 +8,11 @@ import asyncio
 import os
 import tempfile
 from collections import defaultdict
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from tenfold.chaos.selftest.checkers.excuses import SECOND_NS
 from tenfold.chaos.selftest.checkers.leaders import Interval
@@ -21,17 +21,33 @@ from tenfold.chaos.selftest.checkers.stability import CAMPAIGN, LED, Cause, caus
 from tenfold.chaos.selftest.history import CLUSTER, EventType, Recorder
 from tenfold.chaos.selftest.recovery.contention import Contention, read_cpu_waits
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
+from tenfold.client.core.tasks import cancel_and_wait
 from tenfold.cluster.errors import TenfoldError
-from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.local.node_client import TIMEOUT_S, NodeClient
-from tenfold.cluster.ports import ChannelBroken
+from tenfold.cluster.ports import ChannelBroken, Dial
 from tenfold.proto.gen import explain_pb2, meta_pb2, node_pb2
 
 POLL_S = 0.25
 DISK_POLL_S = 0.5
 PROMPT_S = 0.25
 """A poll that is later than this heartbeat interval is not prompt. Raft, too, counts no more of a stall."""
+
+
+class WatchedCluster(Protocol):
+    """The part of `ClusterHandle` that a simulated cluster has too."""
+
+    @property
+    def dial(self) -> Dial: ...
+
+    @property
+    def node_addresses(self) -> Mapping[str, str]: ...
+
+    @property
+    def directory(self) -> Path | None: ...
+
+    @property
+    def is_local(self) -> bool: ...
 
 
 class _Leadership(NamedTuple):
@@ -43,7 +59,7 @@ class _Leadership(NamedTuple):
 class NodeWatch:
     """Watches a cluster whose shard map is `shard_map` at first."""
 
-    def __init__(self, cluster: ClusterHandle, recorder: Recorder, shard_map: meta_pb2.ShardMap) -> None:
+    def __init__(self, cluster: WatchedCluster, recorder: Recorder, shard_map: meta_pb2.ShardMap) -> None:
         self._cluster = cluster
         self._recorder = recorder
         self._map = shard_map
@@ -75,11 +91,15 @@ class NodeWatch:
     async def _watch_members(self) -> None:
         """Poll each member of the shard map, including those that join later."""
         polls: dict[str, asyncio.Task[None]] = {}
-        async with asyncio.TaskGroup() as group:
+        try:
             while True:
-                for node in {member.node for member in self._map.members} - polls.keys():
-                    polls[node] = group.create_task(self._repeat(node, partial(self._poll, node), POLL_S))
+                for node in (member.node for member in self._map.members if member.node not in polls):
+                    polls[node] = asyncio.create_task(self._repeat(node, partial(self._poll, node), POLL_S))
                 await asyncio.sleep(POLL_S)
+                for poll in filter(asyncio.Task.done, polls.values()):
+                    poll.result()  # It ends only with an error.
+        finally:
+            await cancel_and_wait(list(polls.values()))
 
     async def _watch_disk(self) -> None:
         """Time syncs beside the nodes' files. The host's disk can stall all nodes while they still respond."""

@@ -167,6 +167,8 @@ def _run_section(history: History, check: CheckResult) -> Block:
 def repeat_command(header: Header) -> str:
     """Return the command line for the options and the seed in a history's header."""
     options = header.options
+    if command := options.get("command"):
+        return str(command)
     if options.get("is_brief"):  # No flag of `chaos run` selects this.
         return "tenfold demo"
     if header.is_of_watcher:

@@ -27,6 +27,7 @@ from tenfold.chaos.selftest.sim.faults.schedule import ALL_KINDS, abbreviate_kin
 from tenfold.chaos.selftest.sim.faults.staged import STAGED_BY_KIND
 from tenfold.chaos.selftest.sim.faults.toolkit import Fault
 from tenfold.chaos.selftest.sim.knobs import CLIENTS
+from tenfold.chaos.selftest.sim.measurement import Measurement, measure
 from tenfold.chaos.selftest.sim.run import REPLICATION_FACTOR, Options, SeedResult, run_seed
 from tenfold.chaos.selftest.workloads.registry import is_workload_file
 from tenfold.cluster.errors import invalid
@@ -57,6 +58,8 @@ class Case(msgspec.Struct, frozen=True):
     options: Options
     bug: str = ""
     expected: ExpectedOutcome | None = None
+    measurement: Measurement | None = None
+    """Set for a run of a comparison, which is never saved as a case file."""
 
     @property
     def faults(self) -> tuple[Fault | Entry, ...]:
@@ -66,7 +69,7 @@ class Case(msgspec.Struct, frozen=True):
     def run(self, simulate: Callable[[Options], SeedResult] = run_seed) -> SeedResult:
         """Run the case in this process with `simulate`, leaving no global state behind."""
         with _bug_context(self.bug):
-            return simulate(self.options)
+            return measure(self.measurement, self.options) if self.measurement else simulate(self.options)
 
 
 def _bug_context(bug: str) -> AbstractContextManager[None]:

@@ -32,6 +32,7 @@ from tenfold.chaos.selftest.sim.runtime.network import Network
 from tenfold.chaos.selftest.sim.runtime.server import SimServer
 from tenfold.chaos.selftest.sim.runtime.sockets import connect_socket
 from tenfold.chaos.selftest.sim.runtime.transcript import Transcript
+from tenfold.chaos.selftest.workloads.generic.clients import CLIENT_ZONE
 from tenfold.client.client import Client
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import DEFAULT, Limits
@@ -533,6 +534,14 @@ class SimCluster:
         if zone := self.topology.client_zone(position, self.zones.values()):
             self.client_zones[host] = zone
         return zone
+
+    def add_client(self, name: str, zone: str) -> tuple[Process, Client]:
+        """Return a process on a new machine in `zone`, which may be "", and a client that it has yet to start."""
+        process = Process(name, HostClock(self.loop))
+        if zone:
+            self.client_zones[name] = zone
+            process.context.run(CLIENT_ZONE.set, zone)
+        return process, self.client(name, list(self.network.names), process.clock, zone=zone)
 
     def client(self, name: str, addresses: list[str], clock: Clock, **options: Any) -> Client:
         """Create a client, which the caller starts in the process that will use it. `options` go to `Client`.

@@ -15,6 +15,8 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import NamedTuple
 
 import msgspec
 
@@ -26,15 +28,31 @@ from tenfold.chaos.selftest.sim.runtime.debugger import Breakpoints
 WORKER_COMMAND = (sys.executable, "-P", "-m", "tenfold.chaos.selftest.sim.jobs")
 IMPORT_PATH_VARIABLE = "_TENFOLD_IMPORT_PATH"
 """PYTHONPATH would let a user's `queue.py` replace the standard module while the worker starts."""
+BUDGET_POLL_S = 0.1
 LINE_BYTES_MAX = 1024 * 1024 * 1024
 
 ResultHandler = Callable[[Case, SeedResult], None]
 
 
-def run_cases(cases: Iterator[Case], jobs: int, on_result: ResultHandler, *, is_isolated: bool = False) -> None:
+class Budget(NamedTuple):
+    """After `seconds` of real time, the cases that are running are dropped, once `results_min` have been reported."""
+
+    seconds: float
+    results_min: int = 1
+
+
+def run_cases(
+    cases: Iterator[Case],
+    jobs: int,
+    on_result: ResultHandler,
+    *,
+    is_isolated: bool = False,
+    budget: Budget | None = None,
+) -> None:
     """Run the cases, calling `on_result` for each as soon as all earlier ones have been reported.
 
-    `jobs` is the number of worker processes. With one job, the cases run in this process unless `is_isolated`.
+    `jobs` is the number of worker processes. With one job, the cases run in this process unless `is_isolated`,
+    or unless there is a `budget`.
 
     A case is taken from the iterator only when it can start immediately, so the iterator may end on a time limit.
     """
@@ -43,8 +61,8 @@ def run_cases(cases: Iterator[Case], jobs: int, on_result: ResultHandler, *, is_
             for case in cases:
                 on_result(case, worker.run(case))
         return
-    if jobs > 1 or is_isolated:
-        asyncio.run(_run_in_parallel(cases, jobs, on_result))
+    if jobs > 1 or is_isolated or budget:
+        asyncio.run(_run_in_parallel(cases, jobs, on_result, budget))
         return
     for case in cases:
         on_result(case, case.run())
@@ -103,6 +121,16 @@ class _OrderedQueue:
         self._finished: dict[int, tuple[Case, SeedResult]] = {}
         self._next_to_report = 0
 
+    @property
+    def reported(self) -> int:
+        return self._next_to_report
+
+    def report_failures(self) -> None:
+        """Report the failures that are held up by cases which were dropped."""
+        for _, (case, result) in sorted(self._finished.items()):
+            if result.verdict not in (Verdict.OK, Verdict.UNKNOWN):
+                self._on_result(case, result)
+
     def take(self) -> tuple[int, Case] | None:
         """Return the next case with its number, or None if there are no more."""
         return next(self._cases, None)
@@ -115,9 +143,18 @@ class _OrderedQueue:
             self._next_to_report += 1
 
 
-async def _run_in_parallel(cases: Iterator[Case], jobs: int, on_result: ResultHandler) -> None:
+async def _run_in_parallel(cases: Iterator[Case], jobs: int, on_result: ResultHandler, budget: Budget | None) -> None:
     queue = _OrderedQueue(cases, on_result)
-    await asyncio.gather(*(_feed_worker(queue, shares_stdin=number == 0) for number in range(jobs)))
+    feeding = asyncio.gather(*(_feed_worker(queue, shares_stdin=number == 0) for number in range(jobs)))
+    if budget is not None:
+        await asyncio.wait([feeding], timeout=budget.seconds)
+        while queue.reported < budget.results_min and not feeding.done():
+            await asyncio.wait([feeding], timeout=BUDGET_POLL_S)
+        if feeding.cancel():
+            with suppress(asyncio.CancelledError):
+                await feeding
+            return queue.report_failures()
+    await feeding
 
 
 async def _feed_worker(queue: _OrderedQueue, *, shares_stdin: bool) -> None:

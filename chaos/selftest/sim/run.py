@@ -768,13 +768,14 @@ def run_seed(options: Options) -> SeedResult:
     has_scenarios = options.scenarios is Further.AFTERWARDS and options.duration_s >= SCENARIOS_DURATION_S_MIN
     further = [options.for_scenarios()] if has_scenarios else []
     further += [options.for_sequences()] if options.sequences is Further.AFTERWARDS else []
-    deciding, rows = result, result.guarantees
+    deciding, rows, wall_s = result, result.guarantees, result.wall_s
     for later in map(_run_and_release, further):
+        wall_s = round(wall_s + later.wall_s, 3)
         rows = merge_rows(rows, later.guarantees)
         if worst_verdict([deciding.verdict, later.verdict]) is not deciding.verdict:
             deciding = later
         if later.verdict not in (Verdict.OK, Verdict.UNKNOWN):
             break
     return msgspec.structs.replace(
-        deciding, guarantees=withdraw_overlapping(rows), timeline=result.timeline, zones=result.zones
+        deciding, guarantees=withdraw_overlapping(rows), timeline=result.timeline, zones=result.zones, wall_s=wall_s
     )

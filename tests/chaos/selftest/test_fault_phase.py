@@ -3,7 +3,7 @@
 import asyncio
 import io
 from pathlib import Path
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import Mock
 
 import pytest
 
@@ -74,17 +74,6 @@ def test_fail_fast_ends_the_faults_of_a_long_run_and_leaves_every_node_running(e
     cluster, events, seconds = run_faults(options, end_after_s=end_after_s)
     assert seconds < end_after_s + 1 and cluster.up == set(cluster.nodes)
     assert FAILED_FAST in [event.f for event in events] and "fail" not in [event.type for event in events]
-
-
-@pytest.mark.parametrize(
-    ("options", "repeats"),
-    [(Options(), 1), (Options(is_variant=True), 0), (Options(is_variant=True, require=("all",)), 1)],
-)
-def test_a_variant_repeats_missed_failovers_only_for_required_guarantees(options, repeats):
-    schedule = AsyncMock(has_killed=False)
-    phase = FaultPhase(FakeCluster(), options, Mock(), Mock(), Mock(), [], None, None, Path(), print)
-    virtual_time.run(phase._finish_schedule(schedule))
-    assert schedule.repeat_missed_failovers.await_count == repeats
 
 
 SERVICES = {"workloads": ("kv", "lock", "queue", "stream", "blob", "redis"), "aims_faults": True}

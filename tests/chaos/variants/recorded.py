@@ -1,7 +1,5 @@
 """An experiment without processes, whose history has the outage that a test asks for."""
 
-import msgspec
-
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
 from tenfold.chaos.nemesis.faults.zones import ALL_ZONES
 from tenfold.chaos.selftest import experiment
@@ -14,7 +12,7 @@ INTERVAL_S = 0.02
 def record(options, directory, *, outage_s, loses_write=False, pauses=0, elections=1, progress=lambda line: None):
     """One client puts, a node is killed, the next put waits for `outage_s`, and more puts follow. Returns the check.
 
-    The `pauses` come last. A run with zones begins with a rebalance.
+    It follows no timeline. The `pauses` come last. A run with zones begins with a rebalance.
     """
     directory.mkdir(parents=True, exist_ok=True)
     experiment.write_options(options, directory)
@@ -28,7 +26,7 @@ def record(options, directory, *, outage_s, loses_write=False, pauses=0, electio
         recorder.record(1, "ok", "put", key="k", version=version, shard=1)
         now_s += max(0.001, INTERVAL_S - latency_s)
 
-    header = make_header(options.seed, msgspec.to_builtins(options), {"nodes": ["n1", "n2", "n3"]})
+    header = make_header(options.seed, {**options.for_header(), "timeline": []}, {"nodes": ["n1", "n2", "n3"]})
     with Recorder(directory / experiment.HISTORY, header, lambda: round(now_s * 1e9)) as recorder:
         if options.zones:
             put(0.002)

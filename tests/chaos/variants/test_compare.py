@@ -8,6 +8,7 @@ from xml.etree import ElementTree
 import pytest
 
 from tenfold.chaos.cli import app
+from tenfold.chaos.run_command import compare
 from tenfold.chaos.selftest import experiment
 from tenfold.chaos.selftest.checkers.zones import DuringLoss, LossKind, ZoneFigures
 from tenfold.chaos.selftest.experiment.forecast import starting_phase
@@ -55,6 +56,30 @@ def test_the_variants_take_turns_with_the_same_seeds_and_only_a_clear_gap_is_rat
     assert five["figures"]["max_unavailable_ms"] == {"median": 320, "min": 310, "max": 330, "rating": "better"}
     assert five["figures"]["p50_before_ms"] == {"median": 2, "min": 2, "max": 2, "rating": None}
     assert five["figures"]["elections"]["median"] == 1 and "lock_wait_ms" not in five["figures"]
+
+
+@pytest.mark.parametrize(
+    ("line", "kinds"),
+    [
+        ("--faults pause,kill --election-timeout 300ms,2s", {"kill", "pause"}),
+        ("kill --nodes 3,7", {"kill"}),
+        ("zone --leaders a,c", {"kill", "kill-holder", "partition"}),
+    ],
+)
+def test_the_variants_get_the_same_faults_at_the_same_times(run, monkeypatch, line, kinds):
+    planned = []
+    monkeypatch.setattr(compare._Turns, "run_all", lambda turns, *_: planned.extend(turns._turns) or 1 / 0)
+    run(f"{line} --repeat 1")
+    (_, first), (_, second) = planned
+    assert first.timeline == second.timeline and {entry.kind for entry in first.timeline} == kinds
+    assert not first.faults and all(entry.target for entry in first.timeline) and first.obstacle_to_probes
+
+
+def test_an_overloaded_host_is_named_once_and_no_latency_is_rated(run, monkeypatch):
+    monkeypatch.setattr("tenfold.chaos.selftest.verdict.measure_overload", lambda history: 0.5)
+    run("kill --replicas 3,5 --repeat 2")
+    assert run.out.count("overloaded") == 1 and "The host was overloaded in 4 of 4 runs" in run.out.split("\n\n")[0]
+    assert "is better in longest outage." in run.out
 
 
 def test_a_client_that_is_stuck_does_not_improve_the_latency(run):
@@ -160,14 +185,14 @@ def test_several_lock_ttls_select_the_lock_workload(run):
     ("line", "problem"),
     [
         ("--nodes 3,5 --shards 1,2", "--shards: only one option may have several values, and --nodes"),
-        ("--replicas 3,7", "7 replicas need at least as many nodes"),
+        ("kill --replicas 3,7", "7 replicas need at least as many nodes"),
         ("--replicas 3,3", "has a value twice"),
         ("--replicas 3,", "has an empty value"),
         ("--nodes three", "--nodes: 'three' must be a whole number"),
         ("--shards 1,2,3,4,5,6,7", "7 values, at most 6"),
         ("--election-timeout 1s,199ms", "must be 200ms to 5s"),
         ("zone --leaders a,d", "--leaders: "),
-        ("--replicas 3,5 --dir cluster", "needs temporary clusters"),
+        ("kill --replicas 3,5 --dir cluster", "needs temporary clusters"),
         ("all --repeat 2", "`all` cannot be compared"),
     ],
 )

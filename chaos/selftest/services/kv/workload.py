@@ -37,6 +37,7 @@ SIDE_CHECKS = ("pair", "look_at_pairs")
 SIDE_CHECKED_SHARDS_MAX = 3
 """Each shard's side checks add to the requests of the workload."""
 DELETE_WEIGHT = 6
+SPREAD_OPERATIONS_PER_KEY = 4
 IMPATIENT_SHARE = 0.025
 """The share of writes whose caller gives up after one of `PATIENCES_S`.
 
@@ -132,8 +133,20 @@ class KvWorkload(RegisterWorkload):
             self._report(WATCHED, text)
 
 
+class SpreadKeys(RegisterWorkload):
+    """The load of a comparison: puts and gets that are spread over many keys, and never conflict."""
+
+    operation_weights = MappingProxyType({"put": 1, "get": 1})
+    shares_lanes = True
+
+    def __init__(self, context: WorkloadContext) -> None:
+        stores, starts = [slot.client.kv for slot in context.slots], [slot.start for slot in context.slots]
+        options = RegisterOptions(len(stores), SPREAD_OPERATIONS_PER_KEY, context.rate_per_s)
+        super().__init__(context.recorder, stores, context.shards, context.seed, options, starts)
+
+
 WORKLOAD = WorkloadSpec(
-    KvWorkload,
+    lambda context: SpreadKeys(context) if context.is_compared else KvWorkload(context),
     check_registers,
     guarantees=REGISTER_GUARANTEES,
     is_direct=lambda operation: True,

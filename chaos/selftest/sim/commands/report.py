@@ -23,6 +23,7 @@ from tenfold.chaos.selftest.sim.case import Case, ExpectedOutcome, JsonObject, r
 from tenfold.chaos.selftest.sim.commands.results import ResultDirectory
 from tenfold.chaos.selftest.sim.faults.schedule import expand_groups
 from tenfold.chaos.selftest.sim.guarantees import ENDED_EARLY
+from tenfold.chaos.selftest.sim.jobs import Budget
 from tenfold.chaos.selftest.sim.run import SeedResult
 from tenfold.chaos.selftest.workloads.registry import is_workload_file
 from tenfold.client.cli.output import Exit, note
@@ -73,6 +74,7 @@ class RunReport:
         self.evidence: Evidence | None = None
         """The sum over the seeds of a workload file."""
         self.out: ResultDirectory | None = None
+        self.budget: Budget | None = None
         self.is_verbose = False
         self.has_stopped = False
         """Whether the command has ended at a failing seed, so that later faults had no chance to run."""

@@ -1,4 +1,4 @@
-"""Turns the options of `tenfold sim` into those of a run. It imports the simulator late, as `cli.py` does."""
+"""Turns the options of `tenfold sim` into those of a run. It imports the simulator late, as `sim_cli.py` does."""
 
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple

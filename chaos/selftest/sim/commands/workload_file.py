@@ -59,7 +59,7 @@ def run_seeds(to_run: Iterator[Case], jobs: int, report: RunReport, page: Path |
             report.add(case, result, is_explained_later=result.failure_kind in FAILURES_OF_FILE)
             last[:] = [(case, result)]
 
-    run_cases(takewhile(lambda _: not report.has_stopped, to_run), jobs, add, is_isolated=True)
+    run_cases(takewhile(lambda _: not report.has_stopped, to_run), jobs, add, is_isolated=True, budget=report.budget)
     case, result = last[0]
     if not result.history:  # The worker has died.
         return Finding({}, [])

@@ -44,6 +44,8 @@ if TYPE_CHECKING:
 BACKGROUND_OPERATIONS = ("renew", "resend")
 """A lock client sends these by itself, so neither the progress nor the summary counts them as operations."""
 IDLE_POLL_S = 0.05
+CLIENTS = 4
+"""The clients that the workloads of an experiment share."""
 
 CLIENT_ZONE = ContextVar[str | None]("client zone", default=None)
 """The zone of the client that the current task uses. The history gets it with each invocation."""

@@ -86,6 +86,8 @@ class WorkloadContext(NamedTuple):
     """The requested number of operations per second, of all the workload's clients together."""
     processes: ProcessContext | None = None
     """None in the simulator."""
+    is_compared: bool = False
+    """Whether the run measures a variant, so that the load should be like an application's and not hunt for bugs."""
 
 
 class FinalCheck(NamedTuple):

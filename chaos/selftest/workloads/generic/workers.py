@@ -66,6 +66,11 @@ class Worker:
     def kind(self) -> str:
         return self.name.partition("-")[0]
 
+    @property
+    def exit_code(self) -> int | None:
+        """None while it runs. A negative code is a signal."""
+        return self.process.returncode
+
     def signal(self, number: Signals) -> None:
         """Send a signal, unless the process has exited."""
         with suppress(ProcessLookupError):
@@ -117,13 +122,13 @@ class Worker:
         """Wait for a process that was asked to exit, and kill it if that takes longer than EXIT_TIMEOUT_S."""
         with suppress(TimeoutError):
             async with asyncio.timeout(EXIT_TIMEOUT_S):
-                await self.process.wait()
+                await self.wait_for_exit()
         self.signal(SIGKILL)  # This does nothing if the process has exited.
-        await self.process.wait()
+        await self.wait_for_exit()
 
 
 class WorkerPool(BaseWorkload):
-    """A workload with worker processes. It cannot run in the simulator.
+    """A workload with worker processes.
 
     A subclass must set `_context`. It may use `_process_context` and `_count_outcomes`.
     """
@@ -292,7 +297,7 @@ class WorkerPool(BaseWorkload):
 
         Raises RuntimeError if the worker has exited by itself.
         """
-        if worker.process.returncode is not None:
+        if worker.exit_code is not None:
             raise _unexpected_exit(worker)
         self.recorder.record_fault(
             "invoke", f"{fault}-{worker.kind}", node=worker.name, note=note, entry=entry, zone=worker.zone
@@ -309,9 +314,9 @@ class WorkerPool(BaseWorkload):
         for worker in workers:
             await worker.wait_or_kill()
         for worker in workers:
-            if (worker.process.returncode or 0) > 0:  # a negative code is a signal
+            if (worker.exit_code or 0) > 0:
                 raise _unexpected_exit(worker)
 
 
 def _unexpected_exit(worker: Worker) -> RuntimeError:
-    return RuntimeError(f"{worker.name} exited unexpectedly with code {worker.process.returncode}")
+    return RuntimeError(f"{worker.name} exited unexpectedly with code {worker.exit_code}")

@@ -8,8 +8,8 @@ from typer.testing import CliRunner
 
 from tenfold import InvalidArgument
 from tenfold.chaos.designs.search.source import find_constants
-from tenfold.chaos.selftest.sim.cli import app
 from tenfold.chaos.selftest.sim.commands import search, workload_file
+from tenfold.chaos.sim_cli import app
 from tenfold.experiment import simulate
 from tests.chaos.designs.workload.designs import SEATS, TOP_UPS, write_workload
 

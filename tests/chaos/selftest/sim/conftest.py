@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 import pytest
 
-from tenfold.chaos.selftest.sim.cli import app
+from tenfold.chaos.sim_cli import app
 from tenfold.client.cli.output import run_app
 
 
@@ -19,8 +19,9 @@ class CommandResult(NamedTuple):
 
 
 @pytest.fixture
-def sim(capsys):
-    """Runs the command in this process."""
+def sim(capsys, monkeypatch):
+    """Runs the command in this process, and without --jobs its seeds too."""
+    monkeypatch.setattr("os.process_cpu_count", lambda: 1)
 
     def run(*arguments):
         code = run_app(app, arguments, name="tenfold sim")

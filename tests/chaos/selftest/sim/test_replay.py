@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 from tenfold.chaos.selftest.sim.case import Case
-from tenfold.chaos.selftest.sim.cli import app
 from tenfold.chaos.selftest.sim.faults.toolkit import Fault
 from tenfold.chaos.selftest.sim.replay import steps as recorded
 from tenfold.chaos.selftest.sim.replay.lessons import LESSONS, lesson_command
@@ -16,6 +15,7 @@ from tenfold.chaos.selftest.sim.replay.page import write_page
 from tenfold.chaos.selftest.sim.replay.recorder import Recorder
 from tenfold.chaos.selftest.sim.replay.steps import Ballot, Election, ReplicaState, ShardSteps, StepKind
 from tenfold.chaos.selftest.sim.run import Options, SeedResult
+from tenfold.chaos.sim_cli import app
 from tenfold.client.cli.output import run_app
 
 MANUAL = Path(__file__).parents[4] / "docs" / "guides" / "simulator.md"

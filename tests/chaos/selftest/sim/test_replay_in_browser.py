@@ -7,11 +7,11 @@ import pytest
 from playwright.sync_api import expect
 
 from tenfold.chaos.selftest.sim.case import Case
-from tenfold.chaos.selftest.sim.cli import app
 from tenfold.chaos.selftest.sim.replay.lessons import lesson_command
 from tenfold.chaos.selftest.sim.replay.page import write_page
 from tenfold.chaos.selftest.sim.replay.recorder import Recorder
 from tenfold.chaos.selftest.sim.run import Options
+from tenfold.chaos.sim_cli import app
 from tenfold.client.cli.output import run_app
 from tenfold.client.kv import Kv
 from tests.browser import browser, page

@@ -2,17 +2,16 @@
 
 import json
 import shlex
-from itertools import count, pairwise
-from types import SimpleNamespace
+from itertools import pairwise
 
 import pytest
 
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.history import read_history
 from tenfold.chaos.selftest.sim import case as cases
-from tenfold.chaos.selftest.sim import cli
 from tenfold.chaos.selftest.sim.case import Case
 from tenfold.chaos.selftest.sim.commands import bugs
+from tenfold.chaos.selftest.sim.commands.settings import Settings
 from tenfold.chaos.selftest.sim.run import Options, SeedResult
 from tenfold.node.engines.background import log_and_skip_errors
 from tenfold.node.replication.replica import Replica
@@ -78,13 +77,23 @@ def test_several_jobs_find_a_bug_and_the_unmodified_code_passes(sim, monkeypatch
     assert [row["found"] for row in result.json()["bugs"]] == [True]
 
 
-def test_seeds_go_on_as_long_as_asked(sim, monkeypatch):
-    """By the command's clock, each seed takes ten seconds."""
-    monkeypatch.setattr(cli, "time", SimpleNamespace(monotonic=count(step=10).__next__))
-    result = sim("run", "--for", "15s", "--minutes", "0.05", "--seed", "7", "--json")
+def test_a_budget_drops_the_seeds_that_are_running_once_one_has_finished(sim, monkeypatch):
+    """The second seed would take hours."""
+    monkeypatch.setattr(Settings, "to_options", lambda _, seed: Options(seed, 1.0 if seed == 7 else 1e6, schedule=()))
+    result = sim("run", "--for", "1s", "--seed", "7", "--jobs", "2", "--json")
     assert result.code == 0, result.err
-    seeds = [row["seed"] for row in result.json()["seeds"]]
-    assert seeds == [7, 8] and "starting at seed 7" in result.err
+    assert [row["seed"] for row in result.json()["seeds"]] == [7] and "starting at seed 7" in result.err
+
+
+@pytest.mark.parametrize(
+    ("name", "workload", "nodes"),
+    [("core", "kv,lock", 3), ("services", "kv,lock,queue,stream,blob,cache", 3), ("queue", "queue", 0)],
+)
+def test_a_name_is_a_preset_or_a_workload(sim, monkeypatch, name, workload, nodes):
+    ran = []
+    monkeypatch.setattr(Case, "run", lambda case: ran.append(case.options) or SeedResult(1, Verdict.OK, "", 0, 0, 1, 1))
+    sim("run", name, "--seed", "1", "--duration", "5s")
+    assert [(options.workload, options.nodes, options.duration_s) for options in ran] == [(workload, nodes, 5)]
 
 
 @pytest.mark.parametrize(

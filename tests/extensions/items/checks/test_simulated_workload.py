@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tenfold.chaos.selftest.sim.cli import app
+from tenfold.chaos.sim_cli import app
 from tenfold.client.cli.output import run_app
 
 

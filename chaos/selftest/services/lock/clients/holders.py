@@ -122,7 +122,8 @@ class HolderProcesses(Observer, WorkerPool):
         kills = KILLS if Holder.name in requested else KILLS.limited_to(requested)
         schedules = kills.at_intensity(self._process_context.intensity), INTERRUPTIONS.limited_to(requested)
         timed = [holder.run() for holder in (*self._timed_holders.values(), *self._zone_holders.values())]
-        await self.run_clients([self.run_under_faults(*schedules), self.run_probes(), *timed])
+        probes = [] if self._context.is_compared else [self.run_probes()]
+        await self.run_clients([self.run_under_faults(*schedules), *probes, *timed])
 
     async def hit_holder(self, position: int, for_s: float) -> None:
         """Implement `TimedHolders`."""
@@ -162,6 +163,9 @@ class HolderProcesses(Observer, WorkerPool):
         if assignment is not None:
             zone = assignment.zone
             self.include_locks(assignment.resources, assignment.ttl_ms + assignment.delay_ms)
+        return await self._launch_holder(zone, assignment)
+
+    async def _launch_holder(self, zone: str, assignment: Assignment | None) -> Worker:
         return await self.start_worker(
             "holder",
             __name__,

@@ -7,20 +7,24 @@ failing seed to a small case, and `bugs` checks that the simulator finds deliber
 The simulator is imported inside the commands so that `tenfold --help` starts quickly.
 """
 
+import os
 import re
 import secrets
 import shlex
-import time
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain, takewhile
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.nemesis.catalog import NODE_FAULTS
 from tenfold.chaos.nemesis.faults.clients import FAULTS_OF_CLIENTS
+from tenfold.chaos.run_command.arguments import is_experiment_file, resolve
+from tenfold.chaos.run_command.options import Experiment, LockTtl
+from tenfold.chaos.run_command.presets import PRESETS
+from tenfold.chaos.run_command.variants import Choice, split_variants, typed_words
 from tenfold.chaos.selftest.duration import parse_duration
 from tenfold.chaos.selftest.sim.commands.bugs import bugs
 from tenfold.chaos.selftest.sim.commands.settings import NODES_MIN, Settings, fault_names, has_duration
@@ -57,6 +61,23 @@ OPTIONS_ALLOWED_WITH_CASE = frozenset({"case", "jobs", "json", "page", "out", "f
 """The options that do not affect the run itself."""
 OPTIONS_OF_CLUSTER = ("nodes", "shards", "replicas", "zones", "zone_rtt", "leaders", "election_timeout", "bug")
 """A light seed could not honour these."""
+SETTINGS = (
+    "duration",
+    "faults",
+    "workload",
+    "nodes",
+    "shards",
+    "replicas",
+    "zones",
+    "zone_rtt",
+    "leaders",
+    "election_timeout",
+)
+"""The options that a preset can set."""
+OPTIONS_OF_COMPARISON = (*SETTINGS, "experiment", "lock_ttl", "sync_time", "rate", "out", "bug")
+OPTIONS_OF_SEEDS = ("seed", "seeds", "budget", "jobs", "json", "out")
+SYNC_TIME = "1ms"
+SEED_DECIDES = "Default: the seed decides."
 
 app = typer.Typer(no_args_is_help=True)
 command(app)(bugs)
@@ -125,26 +146,34 @@ def group() -> None:
 def run(
     context: typer.Context,
     output: Output,
-    file: File = None,
+    experiment: Experiment = None,
     seed: Annotated[int | None, typer.Option(help="Run this seed. Default: a random seed.", min=0)] = None,
     seeds: Annotated[str, typer.Option(help="Run this inclusive range of seeds, such as 1..40.")] = "",
     duration: Duration = "2m",
     minutes: Minutes = 2.0,
     faults: Faults = "",
     workload: Workload = "kv",
-    nodes: Nodes = 0,
-    shards: Shards = 0,
-    replicas: Replicas = None,
+    nodes: Annotated[str | None, nodes_option(f"The simulator takes {NODES_MIN} to {NODES_MAX}.", SEED_DECIDES)] = None,
+    shards: Annotated[str | None, shards_option(SEED_DECIDES)] = None,
+    replicas: Annotated[str | None, replicas_option("Default: 3.")] = None,
     clients: Clients = CLIENTS,
     zones: Zones = None,
     zone_rtt: ZoneRtt = None,
     leaders: Leaders = None,
     election_timeout: ElectionTimeout = None,
+    lock_ttl: LockTtl = None,
+    sync_time: Annotated[
+        str, typer.Option(metavar="DURATION", help="In a comparison, let a sync take this long on average.")
+    ] = SYNC_TIME,
+    rate: Annotated[
+        int | None, typer.Option(help="In a comparison, send this many requests a second. Default: 6 per shard.", min=1)
+    ] = None,
     jobs: Annotated[
-        int, typer.Option(help="Run this many seeds in parallel, each in its own process.", min=1, max=JOBS_MAX)
-    ] = 1,
+        int | None,
+        typer.Option(help="Run this many seeds in parallel. Default: one for each core.", min=1, max=JOBS_MAX),
+    ] = None,
     budget: Annotated[
-        str, typer.Option("--for", help="Keep starting new seeds for this much real time, such as 60m.")
+        str, typer.Option("--for", help="Run seeds for this much real time, such as 60m, and at least one.")
     ] = "",
     case: Annotated[
         Path | None, typer.Option(help="Replay a case file from `tenfold sim shrink` instead of a seed.")
@@ -166,6 +195,8 @@ def run(
     The workload of a core service is followed by its scenarios and generated sequences. The command prints the
     verdict, and the guarantees that are violated or undecided.
 
+    Several values, as in --replicas 3,5, are compared as by `tenfold chaos run`, with the seeds 1 to 10.
+
     With a workload file, the command stops at the first failing seed, shrinks it, and prints how to replay it. Without
     --seed, --seeds, --for or --page, it searches for about a minute, with faults that outlast the file's timeouts.
 
@@ -174,15 +205,20 @@ def run(
     """
     from tenfold.chaos.selftest.sim import case as cases
     from tenfold.chaos.selftest.sim.commands.report import RunReport
+    from tenfold.chaos.selftest.sim.jobs import Budget
 
+    typed = {name: value for name, value in context.params.items() if was_passed(context, name)}
+    varied, choices = split_variants(typed)
+    jobs = jobs or (min(os.process_cpu_count() or 1, JOBS_MAX) if seeds or budget else 1)
+    budget_s = parse_duration(budget, "for") if budget else None
+    values = {**context.params, **_values_of_name(experiment), **choices[0].options}
+    if case is None and (varied or typed.keys() & {"lock_ttl", "sync_time", "rate"} or values["faults"] == "zone"):
+        return _compare(context, varied, choices, budget_s, output)
     if page is not None and (seeds or budget):
         raise invalid("page", "a page shows one run, so it cannot be combined with --seeds or --for")
-    if file is not None and is_workload_file(str(file)):
-        raise invalid("file", f"{file} is a workload file; pass it as --workload {shlex.quote(str(file))}")
-    duration_s = _choose_duration(context, duration, minutes)
-    settings = Settings(
-        duration_s, faults, workload, nodes, shards, clients, zones, zone_rtt, leaders, election_timeout, replicas
-    )
+    file = Path(experiment) if experiment and is_experiment_file(experiment) else None
+    settings = _read_settings(context, values)
+    faults, workload = settings.faults, settings.workload
     if case is not None:
         _reject_options_with_case(context)
         to_run: Iterable[Case] = [_read_case(case)]
@@ -199,9 +235,53 @@ def run(
         else:
             to_run, run_report = _plan_experiment(context, file, settings)
     run_report.is_verbose = verbose
-    budget_s = parse_duration(budget, "for") if budget else None
-    fields, lines = _run_cases(_until_budget_is_spent(to_run, budget_s), jobs, run_report, page, out, fail_fast)
+    run_report.budget = Budget(budget_s) if budget_s else None
+    fields, lines = _run_cases(iter(to_run), jobs, run_report, page, out, fail_fast)
     return _report(output, run_report, fields | ({"page": str(page)} if page else {}), lines)
+
+
+def _values_of_name(name: str | None) -> Mapping[str, object]:
+    """Return the options that a preset or a workload stands for. Those that the simulator lacks are refused later."""
+    if name is None or is_experiment_file(name):
+        return {}
+    if name not in PRESETS or name == "all":
+        return {"workload": name}
+    return {option: value for option, value in PRESETS[name].defaults.items() if option in SETTINGS}
+
+
+def _read_settings(context: typer.Context, values: Mapping[str, Any]) -> Settings:
+    """Raises InvalidArgument."""
+    nodes, shards, replicas = (values[name] for name in ("nodes", "shards", "replicas"))
+    if not 0 <= (shards or 0) <= SHARDS_MAX:
+        raise invalid("shards", f"must be 1 to {SHARDS_MAX}, not {shards}")
+    if replicas is not None and not NODES_MIN <= replicas <= NODES_MAX:
+        raise invalid("replicas", f"must be {NODES_MIN} to {NODES_MAX}, not {replicas}")
+    duration_s = _choose_duration(context, values["duration"], values["minutes"])
+    others = ("faults", "workload", "clients", "zones", "zone_rtt", "leaders", "election_timeout", "replicas")
+    return Settings(duration_s, nodes=nodes or 0, data_shards=shards or 0, **{name: values[name] for name in others})
+
+
+def _compare(
+    context: typer.Context, varied: str | None, choices: Sequence[Choice], budget_s: float | None, output: Output
+) -> int:
+    """Measure the experiment of `chaos run` in virtual time, with one variant or several."""
+    from tenfold.chaos.run_command.compare_simulated import SEEDS, compare
+    from tenfold.chaos.run_command.comparison import Comparison
+
+    if unknown := choices[0].options.keys() - {*OPTIONS_OF_COMPARISON, *OPTIONS_OF_SEEDS}:
+        raise invalid(min(unknown), "does not apply to a comparison")
+    variants = []
+    for choice in choices:
+        typed = {name: value for name, value in choice.options.items() if name in OPTIONS_OF_COMPARISON}
+        typed["out"] = Path(typed["out"]) if "out" in typed else None
+        variants.append((choice, resolve({"experiment": "any", "sync_time": SYNC_TIME, **typed})))
+    command_line = shlex.join([*SIMULATE.split(), *typed_words(context, OPTIONS_OF_SEEDS)])
+    comparison = Comparison(varied, variants, lambda seed: f"{command_line} --seed {seed}")
+    seed, seeds, jobs = (context.params[name] for name in ("seed", "seeds", "jobs"))
+    numbers: Iterable[int] = range(SEEDS[0], SEEDS_MAX) if budget_s else SEEDS
+    if seeds or seed is not None:
+        numbers = parse_seeds(seed, seeds, endless=bool(budget_s))
+    return compare(comparison, numbers, jobs or min(os.process_cpu_count() or 1, JOBS_MAX), budget_s, output)
 
 
 def _report(output: Output, run_report: RunReport, fields: dict[str, object], lines: list[str]) -> int:
@@ -271,7 +351,9 @@ def _run_cases(
             run_report.add(case, result)
 
     if page is None:
-        run_cases(takewhile(lambda _: not run_report.has_stopped, chain([first], to_run)), jobs, add)
+        run_cases(
+            takewhile(lambda _: not run_report.has_stopped, chain([first], to_run)), jobs, add, budget=run_report.budget
+        )
     else:
         _run_with_page(first, page, run_report)
     return {}, []
@@ -307,18 +389,9 @@ def _plan_experiment(context: typer.Context, path: Path, typed: Settings) -> tup
     seed, seeds, budget, bug = (context.params[name] for name in ("seed", "seeds", "budget", "bug"))
     numbers = parse_seeds(file.seed if seed is None and not seeds else seed, seeds, endless=bool(budget))
     to_run = (Case(complete_options(settings.to_options(number), file), bug) for number in numbers)
-    repeated = _typed_options(context, except_for={*OPTIONS_ALLOWED_WITH_CASE, "file", "seed", "seeds", "budget"})
-    repeat_command = shlex.join([*SIMULATE.split(), str(path), *chain.from_iterable(repeated.items())])
+    repeated = typed_words(context, except_for={*OPTIONS_ALLOWED_WITH_CASE, "seed", "seeds", "budget"})
+    repeat_command = shlex.join([*SIMULATE.split(), *repeated])
     return to_run, ExperimentReport(repeat_command, quiet=bool(budget), requested_faults=fault_names(settings.faults))
-
-
-def _typed_options(context: typer.Context, except_for: Container[str]) -> dict[str, str]:
-    """Return the options on the command line with their values, except for these parameters."""
-    return {
-        parameter.opts[0]: str(context.params[parameter.name])
-        for parameter in context.command.params
-        if parameter.name and parameter.name not in except_for and was_passed(context, parameter.name)
-    }
 
 
 def _run_with_page(case: Case, path: Path, run_report: RunReport) -> None:
@@ -367,10 +440,7 @@ def shrink(
     from tenfold.chaos.selftest.sim.jobs import Worker
     from tenfold.chaos.selftest.sim.shrink import NothingToShrink, Shrinker
 
-    duration_s = _choose_duration(context, duration, minutes)
-    settings = Settings(
-        duration_s, faults, workload, nodes, shards, clients, zones, zone_rtt, leaders, election_timeout, replicas
-    )
+    settings = _read_settings(context, context.params)
     if file is None:
         options = settings.with_defaults_of_file(context).to_options(seed)
     else:
@@ -391,7 +461,8 @@ def shrink(
 
 def _reject_options_with_case(context: typer.Context) -> None:
     """Raise InvalidArgument if the user typed an option that the case file would override, even with its default."""
-    if conflicting := _typed_options(context, except_for=OPTIONS_ALLOWED_WITH_CASE):
+    words = typed_words(context, except_for=OPTIONS_ALLOWED_WITH_CASE)
+    if conflicting := [word for word in words if word.startswith("--")] or words:
         raise invalid("case", f"a case file has its own options and cannot be combined with {', '.join(conflicting)}")
 
 
@@ -435,12 +506,3 @@ def check_minutes(minutes: float) -> None:
     """Raise InvalidArgument if `--minutes` is out of range."""
     if not MINUTES_MIN <= minutes <= MINUTES_MAX:
         raise invalid("minutes", f"must be {MINUTES_MIN:g} to {MINUTES_MAX:g}, not {minutes:g}")
-
-
-def _until_budget_is_spent(cases: Iterable[Case], budget_s: float | None) -> Iterator[Case]:
-    """Yield cases until `budget_s` of real time has passed, but at least one. With None, yield all of them."""
-    started = time.monotonic()
-    for case in cases:
-        yield case
-        if budget_s is not None and time.monotonic() - started >= budget_s:
-            return
