@@ -21,10 +21,12 @@ from tenfold.node.engines.cache.transactions.locks import KeyLocks
 from tenfold.node.engines.two_phase_commit.participant import Participant
 from tenfold.node.replication.tickets import Latch, Proposal
 from tenfold.node.services.native_holdings import expire_key
+from tenfold.node.storage.memory import MemoryFile
 from tenfold.proto.gen.entry_pb2 import Request
 from tenfold.proto.gen.txn_pb2 import Txn, TxnCommand
 from tests.client.cache.cache_world import BOUND
 from tests.node.engines.cache.bound_leader import bound_leader
+from tests.waiting import advance_time
 
 pytestmark = pytest.mark.virtual_time
 
@@ -312,18 +314,23 @@ async def try_put(leader, name=b"users/key"):
 
 
 @pytest.mark.parametrize("command", ["INCR key", "MSET key 1 other 2"])
-async def test_continuous_external_writes_do_not_starve_a_command(command):
+async def test_continuous_external_writes_do_not_starve_a_command(command, monkeypatch):
+    async def slow_sync(file, sync=MemoryFile.sync):  # The writes then overlap.
+        await advance_time(0.005)
+        await sync(file)
+
     async with bound_leader(nodes=3, write="through") as leader:
         await leader.query("GET key")
+        monkeypatch.setattr(MemoryFile, "sync", slow_sync)
         puts = []
 
         async def keep_putting(name):
             while len(puts) < 200:
                 puts.append(asyncio.create_task(try_put(leader, name)))
-                await leader.world.advance_time(0.0005)
+                await leader.world.advance_time(0.002)
 
         writers = asyncio.gather(keep_putting(b"users/key"), keep_putting(b"users/other"))
-        await leader.world.advance_time(0.002)
+        await leader.world.advance_time(0.01)
         await leader.query(command)
         assert len(puts) < 200
         await writers

@@ -49,6 +49,7 @@ def test_the_owner_is_known_and_all_commands_arrive():
         tls = EndpointTls("memcached", lambda: None)
         tls.serve_closing_clients(server_context("127.0.0.1"))
         sock = socket.create_server(("127.0.0.1", 0))
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)  # Most commands are sent after the close.
         with closing(await listen(sock, lambda: recorder, tls)):
             await send_and_close(sock.getsockname())
             await asyncio.wait_for(recorder.ended.wait(), 20)
