@@ -283,7 +283,8 @@ class Observer:
                 failures[node.node] = f"is unhealthy ({node.trouble})"
             elif node.node in quarantined:
                 failures[node.node] = "has quarantined its replica"
-        return assess_shard([_voters(shard)], failures, self._find_lost_peers(), "is cut off")
+        isolated = {node for rule, _ in self._rules.values() if rule.kind is Kind.PARTITION for node in rule.nodes}
+        return assess_shard([_voters(shard)], failures, self._find_lost_peers(), "is cut off", isolated)
 
     def _find_lost_peers(self) -> dict[str, set[str]]:
         """The nodes need a while to miss each other, whereas a rule shows a partition at once."""

@@ -83,6 +83,8 @@ class _Stretch(NamedTuple):
     interval: Interval
     failures: Mapping[str, str]
     lost_peers: Mapping[str, set[str]]
+    isolated: set[str]
+    """The targets of partitions."""
     unreachable: frozenset[str]
     """The nodes that the clients cannot reach."""
     is_held: bool
@@ -169,7 +171,7 @@ class OutageEvidence:
         obstacles = []
         for stretch in self._stretches:
             voter_sets = self._voters_at(shard, stretch.interval.start_ns)
-            assessment = assess_shard(voter_sets, stretch.failures, stretch.lost_peers, CUT_OFF)
+            assessment = assess_shard(voter_sets, stretch.failures, stretch.lost_peers, CUT_OFF, stretch.isolated)
             health.append((stretch.interval, assessment))
             if not assessment.has_majority:
                 obstacles.append(Obstacle(OutageCause.NO_MAJORITY, stretch.interval, assessment.troubles))
@@ -280,8 +282,10 @@ def _split_at_faults(history: History, nodes: set[str]) -> Iterator[_Stretch]:
             node: state for fault in active if (state := _state_during(fault)) for node in fault.target.split(", ")
         }
         lost_peers = _find_lost_peers(active, nodes, failures)
+        partitions = [fault for fault in active if fault.cut_links or fault.step.effects & Effect.ISOLATES]
+        isolated = {node for fault in partitions for node in fault.target.split(", ")}
         delays = [fault for fault in active if fault.step.effects & Effect.DELAYS]
-        yield _Stretch(interval, failures, lost_peers, frozenset(unreachable), is_held, delays)
+        yield _Stretch(interval, failures, lost_peers, isolated, frozenset(unreachable), is_held, delays)
 
 
 def _read_broken_links(history: History) -> Iterator[tuple[FaultPeriod, Interval]]:

@@ -19,11 +19,16 @@ class ShardHealth(NamedTuple):
 
 
 def assess_shard(
-    voter_sets: VoterSets, failures: Mapping[str, str], lost_peers: Mapping[str, Collection[str]], cut_off_text: str
+    voter_sets: VoterSets,
+    failures: Mapping[str, str],
+    lost_peers: Mapping[str, Collection[str]],
+    cut_off_text: str,
+    isolated: Collection[str] = (),
 ) -> ShardHealth:
     """Return the health of a shard. `failures` describes the failed nodes, and `cut_off_text` one that is cut off.
 
     `lost_peers` has, for each running node, the nodes that it cannot reach. A link is broken if both ends list it.
+    `isolated` has the targets of partitions, which are blamed if both sides are equally badly off.
     """
     voters = sorted({voter for voters in voter_sets for voter in voters}, key=lambda node: (len(node), node))
     working = {voter for voter in voters if voter not in failures}
@@ -34,6 +39,6 @@ def assess_shard(
     possible_leaders = {node for node in working if is_majority(reachable[node], voter_sets)}
     cut_off = {node for node in working - possible_leaders if reachable[node] != working}
     if not possible_leaders:
-        cut_off &= find_separated(lost_peers).keys()
+        cut_off &= find_separated(lost_peers, isolated).keys()
     troubles = {node: failures.get(node, cut_off_text) for node in voters if node in failures or node in cut_off}
     return ShardHealth(bool(possible_leaders), troubles)

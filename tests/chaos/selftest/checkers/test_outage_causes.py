@@ -269,6 +269,11 @@ def test_json_has_the_outages(tmp_path, capsys):
     assert outage.items() >= expected.items()
 
 
+def test_the_untouched_one_of_two_survivors_is_not_blamed_for_a_partition():
+    faults = [*fault("kill", "n1 n4 n5", 2, 10), *cut("n3", 2, 10)]
+    assert causes([wait(2, 10.4)], faults, [led("n2", 10.3, 2)]) == [("no-majority", [1], ["n1", "n3"])]
+
+
 def test_one_broken_link_leaves_a_majority():
     assert assess_shard([THREE["1"]], {}, {"n1": ["n2"], "n2": ["n1"]}, "cut off") == (True, {})
 
