@@ -23,7 +23,8 @@ async def running_endpoint(secret, hook=RequestHook, services=("s3", "sqs", "dyn
     endpoints = SimpleNamespace(
         node=SimpleNamespace(
             access=CredentialTable(),
-            ports=SimpleNamespace(slices=TimeSlices(time.monotonic)),
+            ports=SimpleNamespace(slices=TimeSlices(time.monotonic), clock=time),
+            map=SimpleNamespace(current=SimpleNamespace(members=["n1"])),
         ),
         client=AsyncMock(return_value=AsyncMock(**{"queue._requests.query": Mock()})),
         settings=ProtocolSettings(list(services), secret, **settings),
