@@ -2,9 +2,11 @@
 
 from importlib import import_module
 from types import MappingProxyType
+from typing import Any
 
 import typer
 
+from tenfold.bench.harness.data_disk import temporary_files_on_disk
 from tenfold.bench.harness.report import DEFAULT_OUT
 from tenfold.bench.studies.compare import command as compare
 from tenfold.bench.studies.diff import command as diff
@@ -42,6 +44,10 @@ class BenchGroup(SectionedGroup):
             "Comparisons": ("compare", "diff"),
         }
     )
+
+    def invoke(self, ctx: Any) -> Any:
+        with temporary_files_on_disk():
+            return super().invoke(ctx)
 
     def advise(self, word: str) -> str:
         if word in INTERNAL:

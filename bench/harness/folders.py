@@ -27,6 +27,7 @@ class Description(msgspec.Struct):
     options: dict[str, object] | None = None
     load_average: float | None = None
     other_programs_cpu: float = 0.0
+    peers: dict[str, object] = {}
 
 
 class Run(NamedTuple):

@@ -61,10 +61,13 @@ Figures = dict[str, float]
 """The results of one round, by name."""
 
 
-def _cpu_clock_of(pid: int) -> int:
-    """Return the id of a process's CPU clock on Linux, as `clock_getcpuclockid` does, which Python lacks."""
+def _read_cpu_clock(pid: int) -> float:
+    """The clock's id is computed as by Linux's `clock_getcpuclockid`, which Python lacks."""
     scheduler_clock = 2
-    return (~pid << 3) | scheduler_clock
+    try:
+        return time.clock_gettime((~pid << 3) | scheduler_clock)
+    except OSError:
+        raise psutil.NoSuchProcess(pid) from None
 
 
 class ProcessUsage:
@@ -74,13 +77,11 @@ class ProcessUsage:
         self._processes = [psutil.Process(pid) for pid in pids]
 
     def cpu_seconds(self) -> float:
-        """Return the total user and system time of the processes since they started."""
-        cpu_times = [process.cpu_times() for process in self._processes]
-        return sum(times.user + times.system for times in cpu_times)
+        """Return the processes' total CPU time. It is exact, unlike that of /proc, which counts in steps of 10 ms.
 
-    def exact_cpu_seconds(self) -> float:
-        """Like `cpu_seconds`, whose steps of 10 ms are too coarse for idle processes. Raises OSError if one is gone."""
-        return sum(time.clock_gettime(_cpu_clock_of(process.pid)) for process in self._processes)
+        Raises psutil.NoSuchProcess if one is gone.
+        """
+        return sum(_read_cpu_clock(process.pid) for process in self._processes)
 
     def rss_bytes(self) -> list[int]:
         """Return the resident set size of each process."""
@@ -92,9 +93,9 @@ async def wait_until_idle(pids: Sequence[int]) -> None:
     usages = [ProcessUsage([pid]) for pid in pids]
 
     async def are_idle() -> bool:
-        before_s = [usage.exact_cpu_seconds() for usage in usages]
+        before_s = [usage.cpu_seconds() for usage in usages]
         await asyncio.sleep(IDLE_WINDOW_S)
-        used_s = [usage.exact_cpu_seconds() - cpu_s for usage, cpu_s in zip(usages, before_s, strict=True)]
+        used_s = [usage.cpu_seconds() - cpu_s for usage, cpu_s in zip(usages, before_s, strict=True)]
         return max(used_s) < IDLE_CORES * IDLE_WINDOW_S
 
     await poll_until(are_idle, IDLE_TIMEOUT_S, f"the servers did not become idle within {IDLE_TIMEOUT_S:g} s")

@@ -23,7 +23,7 @@ Document = Mapping[str, Any]
 Settings = tuple[tuple[str, str | float | None], ...]
 
 POINT_INDEX = "point_index"
-UNINDEXED_FIELDS = ("machine", "options", "load_average", "other_programs_cpu", "findings", "services")
+UNINDEXED_FIELDS = ("machine", "options", "load_average", "other_programs_cpu", "peers", "findings", "services")
 """The fields of any report that describe its run, that of its targets, and the table that repeats some."""
 FAILURES = "failures"
 """A row's failed operations by their error. They are a point only if there are any."""

@@ -1,18 +1,17 @@
 """The spread of a figure over its rounds, and the ratio between two series of paired rounds with its interval.
 
 The interval is that of the sign test. It assumes no distribution, so a few disturbed rounds hardly widen it.
+Whether a difference exceeds the noise is decided by the one rule of chaos/base/comparison.py.
 """
 
 from collections.abc import Sequence
 from statistics import median
 from typing import NamedTuple
 
-from tenfold.chaos.base.comparison import INTERVAL_VALUES_MIN, Estimate
+from tenfold.chaos.base.comparison import INTERVAL_VALUES_MIN, Estimate, Preference, Scale, compare
 
 PAIRS_MIN = INTERVAL_VALUES_MIN
-NARROW_WIDTH_SHARE = 0.1
-DIFFERENCE_SHARE_MIN = 0.05
-"""Two figures that are closer than this share count as equal, however steady they are."""
+_SCALE = Scale(Preference.NEITHER)
 
 
 class Figure(NamedTuple):
@@ -21,18 +20,21 @@ class Figure(NamedTuple):
     median: float
     low: float
     high: float
+    rounds: int | None = None
 
     @classmethod
     def of(cls, values: Sequence[float]) -> Figure:
-        return cls(median(values), min(values), max(values))
+        return cls(median(values), min(values), max(values), len(values))
 
     def to_document(self) -> dict[str, float]:
-        return {name: round(value, 3) for name, value in self._asdict().items()}
+        return {"median": round(self.median, 3), "low": round(self.low, 3), "high": round(self.high, 3)}
 
     def differs_from(self, other: Figure) -> bool:
-        """Return whether the two ranges of rounds do not overlap and the medians differ by more than a few percent."""
-        are_apart = self.low > other.high or other.low > self.high
-        return are_apart and abs(self.median - other.median) > DIFFERENCE_SHARE_MIN * other.median
+        """Return whether the two figures are further apart than their noise explains. One round shows no noise."""
+        return compare(other._estimate(), self._estimate(), _SCALE).is_apart
+
+    def _estimate(self) -> Estimate:
+        return Estimate(self.median, None if self.rounds == 1 else (self.low, self.high), self.rounds)
 
 
 class Ratio(NamedTuple):
@@ -43,25 +45,19 @@ class Ratio(NamedTuple):
     high: float
     pairs: int
 
-    @property
-    def is_narrow(self) -> bool:
-        return self.high - self.low <= NARROW_WIDTH_SHARE * self.median
-
-    @property
-    def is_significant(self) -> bool:
-        return not self.low <= 1 <= self.high
-
 
 def paired_ratio(values: Sequence[float], baselines: Sequence[float]) -> Ratio:
-    """Compare each value with the baseline of its round. Raises ValueError for fewer than PAIRS_MIN pairs."""
+    """Compare each value with the baseline of its round. With fewer than PAIRS_MIN, the interval is the whole range."""
     ratios = [value / baseline for value, baseline in zip(values, baselines, strict=True)]
-    low, high = median_interval(ratios)
+    low, high = Estimate.of_median(ratios).spread or (ratios[0], ratios[0])
     return Ratio(median(ratios), low, high, len(ratios))
 
 
-def median_interval(values: Sequence[float]) -> tuple[float, float]:
-    """Return the confidence interval of the median. Raises ValueError for fewer than PAIRS_MIN values."""
-    interval = Estimate.of_median(values).spread if len(values) >= PAIRS_MIN else None
-    if interval is None:
-        raise ValueError(f"a confidence interval needs {PAIRS_MIN} pairs, not {len(values)}")
-    return interval
+def differ_in_pairs(values: Sequence[float], baselines: Sequence[float]) -> bool:
+    """Return whether two figures differ beyond the noise, given that each round has measured both.
+
+    With enough rounds, their ratios are compared with 1, which cancels the drift of the host's speed.
+    """
+    if len(values) < PAIRS_MIN:
+        return Figure.of(values).differs_from(Figure.of(baselines))
+    return Figure(*paired_ratio(values, baselines)).differs_from(Figure(1, 1, 1))

@@ -16,6 +16,7 @@ import msgspec
 import typer
 
 from tenfold.bench.harness import host
+from tenfold.bench.harness.data_disk import describe_data_in_memory, name_file_system
 from tenfold.bench.harness.folders import POINTS_CSV, create_run_folder, write_points
 from tenfold.bench.harness.points import POINT_INDEX, PointIndex, every_field, list_points
 from tenfold.bench.harness.points import Document as Document
@@ -71,7 +72,8 @@ class Report:
         `other_programs_before` is what `host.check_host` returned before the run.
         """
         other_programs = 0.0 if self.is_virtual_time else max(other_programs_before, host.measure_other_programs())
-        host_warning = host.describe_busy_host(other_programs)
+        memory_warning = "" if self.is_virtual_time else describe_data_in_memory()
+        host_warning = f"{host.describe_busy_host(other_programs)} {memory_warning}".strip()
         directory.mkdir(parents=True, exist_ok=True)
         finished_at = datetime.now().astimezone()
         folder = create_run_folder(directory, self.name, finished_at)
@@ -135,6 +137,7 @@ def describe_machine() -> dict[str, object]:
         "cpus": usable_cores(),
         "processor": _name_processor(),
         "memory_gib": round(usable_memory().total / 2**30),
+        "file_system": name_file_system(),
         "python": platform.python_version(),
         "system": f"{platform.system()} {platform.release()} {platform.machine()}",
     }

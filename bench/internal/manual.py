@@ -16,18 +16,15 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from tenfold.bench.harness.host import describe_busy_host
+from tenfold.bench.harness.peers.versions import describe_versions
 from tenfold.bench.harness.report import Document
 
 TARGET_COLUMNS = ("what was measured", "result", "lowest and highest round", "better if")
 BETTER_BY_BOUND = {"at least": "higher", "below": "lower"}
 TABLE_HEADER_LINES = 2
 """The headings of a Markdown table, and the rule below them."""
-MANUAL_TOPICS = ("replicas", "rtt", "followers", "transport", "recovery", "counts", "modes")
+MANUAL_TOPICS = ("replicas", "rtt", "followers", "recovery", "bandwidth", "counts", "modes")
 """The sections of the replication report that the manual quotes."""
-TOPICS_WITHOUT_TABLE = ("transport",)
-"""Of these, the conclusion is enough."""
-TOPICS_WITH_CONCLUSION = ("followers", "transport")
-"""The conclusions of the others only repeat their tables."""
 
 
 def update_page(page: str, report: Document) -> str:
@@ -61,7 +58,8 @@ def _replace_block(block: re.Match[str], figures: str) -> str:
 def _describe_services_run(report: Document) -> str:
     machine = report["machine"]
     host = f"These figures are from one run on {machine['cpus']} cores, with Python {machine['python']}."
-    return f"{host} {describe_busy_host(report['other_programs_cpu'])}".rstrip()
+    versions = describe_versions(report.get("peers", {}))
+    return " ".join(filter(None, [host, versions, describe_busy_host(report["other_programs_cpu"])]))
 
 
 def _render_row(cells: Sequence[str]) -> str:
@@ -101,18 +99,10 @@ def _render_introduction(report: Document) -> str:
 
 
 def _render_answer(section: Document) -> str:
-    """Return a section's question in bold, with its first conclusion, its main table or both.
-
-    In the sections of the replication report, `findings` are conclusions in prose, not targets.
-    """
-    answer = f"**{section['question']}**"
-    if section["topic"] in TOPICS_WITH_CONCLUSION:
-        answer += "\n" + section["findings"][0].replace(". ", ".\n")  # One sentence per line.
-    if section["topic"] in TOPICS_WITHOUT_TABLE:
-        return answer
-    table = section["tables"][-1 if section["topic"] == "followers" else 0]
+    """Return a section's question in bold, with its first table."""
+    table = section["tables"][0]
     headings = [table["title"], *table["columns"][1:]]  # The title replaces the first column's heading.
-    return f"{answer}\n\n{_render_table(headings, list(map(_render_row, table['rows'])))}"
+    return f"**{section['question']}**\n\n{_render_table(headings, list(map(_render_row, table['rows'])))}"
 
 
 def _merge_targets(old_table: str, targets: Sequence[Document], omitted: Sequence[str]) -> str:

@@ -154,9 +154,9 @@ async def _time_until_idle(cluster: BenchCluster) -> float:
     usage = cluster.usage()
     started_at = time.monotonic()
     while (waited_s := time.monotonic() - started_at) < IDLE_TIMEOUT_S:
-        cpu_s = usage.exact_cpu_seconds()
+        cpu_s = usage.cpu_seconds()
         await asyncio.sleep(IDLE_SAMPLE_S)
-        if usage.exact_cpu_seconds() - cpu_s < IDLE_CORES * IDLE_SAMPLE_S * len(cluster.pids):
+        if usage.cpu_seconds() - cpu_s < IDLE_CORES * IDLE_SAMPLE_S * len(cluster.pids):
             break
     return waited_s
 

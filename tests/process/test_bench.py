@@ -15,12 +15,13 @@ from tenfold.bench.harness.peers.plain_client import PlainClient
 from tenfold.bench.internal import lock, move
 from tenfold.bench.studies.compare import command as compare
 from tenfold.bench.studies.compare.comparisons import kv, requests, separate_clients, stream
+from tenfold.bench.studies.replication import recovery
 from tenfold.bench.studies.replication.cases import Case, Followers, Setup, Work
 from tenfold.bench.studies.replication.counts import count_per_write
 from tenfold.bench.studies.replication.follower_faults import FollowerFault, measure_follower_faults
 from tenfold.bench.studies.replication.modes import LeaderFault, measure_modes
-from tenfold.bench.studies.replication.recovery import measure_recovery
-from tenfold.bench.studies.replication.runner import measure_setup
+from tenfold.bench.studies.replication.recovery import measure_narrow_rebuilds, measure_recovery
+from tenfold.bench.studies.replication.runner import measure_case
 from tenfold.bench.studies.replication.testbed import WRITERS, open_testbed
 from tenfold.client.cli.output import run_app
 
@@ -37,10 +38,11 @@ async def test_every_kind_of_request_works_and_feels_the_faults_of_its_setup():
         assert counts.messages >= 2 and counts.fsyncs >= 2 and counts.message_bytes > 2 * VALUE_BYTES
         for setup in slowed:
             cases = [Case(work, setup) for work in (works if setup.rtt_ms else [Work.PUT])]
-            for case, phase in (await measure_setup(testbed, cases, 0.01)).items():
+            for case in cases:
+                phase = await measure_case(testbed, case, 0.01)
                 assert len(phase.latencies) >= 5 and phase.latency_ms(0.5) >= 29 * case.work.round_trips, case
-        dead = Case(Work.PUT, Setup(followers=Followers.ONE_DEAD), rate_per_s=100)
-        assert (await measure_setup(testbed, [dead], 0.01))[dead].operations == 5
+        dead = Case(Work.PUT, Setup(followers=Followers.ONE_DEAD))
+        assert (await measure_case(testbed, dead, 0.01)).operations >= 5
         assert sum(status.pid is None for status in await testbed.cluster.local.status()) == 1
 
 
@@ -57,6 +59,13 @@ async def test_hardly_a_put_waits_for_a_follower_that_becomes_slow():
 async def test_a_lost_replica_is_rebuilt_while_puts_continue():
     (result,) = await measure_recovery([10], rounds=1)
     assert result.rebuilding.operations and not result.failures and result.copy_ms.median > 0
+
+
+@pytest.mark.extended
+async def test_a_rebuild_takes_at_least_the_time_in_which_its_link_carries_the_data(monkeypatch):
+    monkeypatch.setattr(recovery, "LIMITS_MIB_PER_S", (1,))
+    (result,) = await measure_narrow_rebuilds(6, rounds=1)
+    assert result.rebuild_ms.median > 0.9 * result.minimum_ms == 5400
 
 
 @pytest.mark.extended

@@ -37,7 +37,7 @@ METADATA_TIMEOUT_S = 0.5
 
 def describe_missing() -> str:
     """Return a message about what is not installed, or "" if everything is."""
-    if not any(jar.match(BROKER_JAR) for jar in _list_jars()):
+    if not any(jar.match(BROKER_JAR) for jar in list_jars()):
         return (
             f"Kafka is not installed (set {CLASSPATH_VARIABLE} to 'DIR/libs/*' of Apache's download, or to the jars of "
             "org.apache.kafka:kafka_2.13 from Maven Central)"
@@ -45,7 +45,7 @@ def describe_missing() -> str:
     return jvm.describe_missing() or describe_missing_package("confluent-kafka", "confluent_kafka")
 
 
-def _list_jars() -> Iterator[Path]:
+def list_jars() -> Iterator[Path]:
     """Yield the existing jars of the class path. As in Java, an entry `DIR/*` stands for all jars in that folder."""
     for entry in map(Path, os.environ.get(CLASSPATH_VARIABLE, "").split(os.pathsep)):
         if entry.name == "*":

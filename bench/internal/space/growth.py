@@ -41,8 +41,6 @@ READS = 300
 QUICK_DIVISOR = 20
 SETTLE_S = 120.0
 """The least time between the last delete and the measurement of the disk."""
-CPU_RESOLUTION_S = 0.01
-"""The step of the system's CPU clock. A cost counts as at least one step, so that no ratio divides by zero."""
 
 CPU_RATIO_MAX = 1.5
 DISK_AMPLIFICATION_MAX = 2
@@ -87,7 +85,7 @@ async def _measure_cpu_us(dataset: Dataset, usage: ProcessUsage, writes: int, re
     async def cost_us(work: Awaitable[None], operations: int) -> float:
         before_s = usage.cpu_seconds()
         await work
-        return max(usage.cpu_seconds() - before_s, CPU_RESOLUTION_S) / operations * 1e6
+        return (usage.cpu_seconds() - before_s) / operations * 1e6
 
     async def repeat_query(operation: Callable[[], Awaitable[object]]) -> None:
         for _ in range(reads):

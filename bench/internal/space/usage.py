@@ -56,6 +56,6 @@ def cpu_seconds_by_pid(cluster: LocalCluster) -> dict[int, float]:
     """Return the CPU time of each node's process, without those that are gone."""
     seconds = {}
     for run_file in filter(None, map(cluster.layout.read_run, cluster.nodes)):
-        with suppress(psutil.NoSuchProcess, OSError):
-            seconds[run_file.pid] = ProcessUsage([run_file.pid]).exact_cpu_seconds()
+        with suppress(psutil.NoSuchProcess):
+            seconds[run_file.pid] = ProcessUsage([run_file.pid]).cpu_seconds()
     return seconds

@@ -16,6 +16,7 @@ import typer
 from tenfold.bench.harness.additions import from_extensions
 from tenfold.bench.harness.host import check_host
 from tenfold.bench.harness.options import parse_names
+from tenfold.bench.harness.peers.versions import describe_versions, read_versions
 from tenfold.bench.harness.report import DEFAULT_OUT, INTERRUPTED, Document, OutOption, QuickOption, Report
 from tenfold.bench.studies.compare import services
 from tenfold.bench.studies.compare.bounds import read_bounds
@@ -170,12 +171,13 @@ async def compare(
         parts.remove("memory")
     default_rounds = QUICK_ROUNDS if quick else ROUNDS
     default_window_s = QUICK_WINDOW_S if quick else WINDOW_S
+    versions = read_versions()
     other_programs = 0.0
     entries: list[Document] = []
     for part in parts:
         other_programs = max(other_programs, check_host())  # No process of the benchmark runs between two parts.
         entries += await _run_part(part, rounds or default_rounds, seconds or default_window_s)
-    document = {"findings": entries, "services": services.to_document(entries)}
-    text = [*services.render_services(entries), render_results(entries)]
+    document = {"findings": entries, "services": services.to_document(entries), "peers": versions}
+    text = [*services.render_services(entries), render_results(entries), describe_versions(versions)]
     report = Report("compare", document, text, failure=describe_regressions(entries))
     report.publish(output, out, other_programs)

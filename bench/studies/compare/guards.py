@@ -16,7 +16,7 @@ from statistics import median
 from typing import NamedTuple
 
 from tenfold.bench.harness.load import Figures
-from tenfold.bench.harness.ratios import PAIRS_MIN, Figure, Ratio, paired_ratio
+from tenfold.bench.harness.ratios import PAIRS_MIN, Ratio, differ_in_pairs, paired_ratio
 from tenfold.bench.harness.targets import Target
 
 
@@ -68,9 +68,6 @@ class Comparison:
     @property
     def ratio(self) -> Ratio:
         """The median ratio with its confidence interval. With too few rounds for one, that is their whole range."""
-        ratios = self.ratios
-        if len(ratios) < PAIRS_MIN:
-            return Ratio(median(ratios), min(ratios), max(ratios), len(ratios))
         return paired_ratio(self.values, self.baselines)
 
     def with_absolute(self, name: str, unit: str, figure: str, *, label: str) -> Comparison:
@@ -137,7 +134,7 @@ class Guard(NamedTuple):
         if not comparison.skip_reason:
             medians = {"tenfold": median(comparison.values), "baseline": median(comparison.baselines)}
             ratio_document["medians"] = {side: round(value, 4) for side, value in medians.items()}
-            ratio_document["differs"] = Figure.of(comparison.values).differs_from(Figure.of(comparison.baselines))
+            ratio_document["differs"] = differ_in_pairs(comparison.values, comparison.baselines)
             ratio_document["interval"] = [round(end, 3) for end in (comparison.ratio.low, comparison.ratio.high)]
         if comparison.absolute is None:
             return [ratio_document]

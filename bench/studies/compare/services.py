@@ -166,7 +166,7 @@ def _describe_limit(rounds: Sequence[Figures], system: str) -> str:
 
 
 def _describe_speed(speed: float, entry: Document) -> str:
-    """Claim no difference if the two sides' rounds overlap. Between equal systems, a few pairs often agree."""
+    """Claim no difference within the noise. Between equal systems, a few pairs often agree."""
     if len(entry["rounds"]) < REFERENCE_ROUNDS_MIN:
         return "unknown: too few rounds"
     if not entry["differs"]:

@@ -92,6 +92,8 @@ def _warn_of_hosts(a: Run, b: Run) -> list[str]:
     warnings = []
     if changes := _describe_changes(a.description.machine, b.description.machine):
         warnings.append(f"The hosts differ: {changes}.")
+    if changes := _describe_changes(a.description.peers, b.description.peers):
+        warnings.append(f"The peers' versions differ: {changes}.")
     for label, run in (("A", a), ("B", b)):
         if (share := run.description.other_programs_cpu) >= BUSY_SHARE:
             warnings.append(f"The host was busy in {label}: other programs took {share:.0%} of its CPU time.")

@@ -9,6 +9,7 @@ import typer
 from tenfold.bench.harness.cluster import SHARDS
 from tenfold.bench.harness.host import check_host
 from tenfold.bench.harness.options import MILLISECONDS, parse_integers
+from tenfold.bench.harness.peers.versions import read_versions
 from tenfold.bench.harness.points import Rows, every_field
 from tenfold.bench.harness.report import DEFAULT_OUT, INTERRUPTED, OutOption, Report
 from tenfold.bench.studies.failover.measurement import Plan, measure
@@ -175,7 +176,7 @@ def with_setup(plan: Plan, setup: Setup, *, etcd: bool | None, targets: bool | N
 
 
 def build_report(results: Results) -> Report:
-    fields = results.to_document()
+    fields = {**results.to_document(), "peers": read_versions(["etcd"])}
     by_system = Rows(names=("$name", "$fault"), settings=("election_timeout_ms",))
     return Report(
         "failover",

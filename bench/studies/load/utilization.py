@@ -106,7 +106,7 @@ def _read_counters(pids: Sequence[int], cores: set[int]) -> _Reading:
         for pid in pids:
             running_ns, waiting_ns, _ = map(int, Path(f"/proc/{pid}/schedstat").read_text(encoding="ascii").split())
             loops[pid] = LoopTime(running_ns / 1e9, waiting_ns / 1e9)
-        cpu_s = {pid: ProcessUsage([pid]).exact_cpu_seconds() for pid in (*pids, os.getpid())}
+        cpu_s = {pid: ProcessUsage([pid]).cpu_seconds() for pid in (*pids, os.getpid())}
     except OSError, psutil.NoSuchProcess:
         raise TenfoldError(Code.UNAVAILABLE, "a node or a load generator exited during the measurement") from None
     by_core = psutil.cpu_times(percpu=True)

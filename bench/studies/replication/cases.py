@@ -29,9 +29,6 @@ class Work(StrEnum):
     GET_LINEARIZABLE = "get, linearizable"
     GET_LEASE = "get, lease"
     GET_STALE = "get, stale"
-    MIX_A = "YCSB A, 50% reads"
-    MIX_B = "YCSB B, 95% reads"
-    MIX_C = "YCSB C, only reads"
 
     @property
     def round_trips(self) -> int:
@@ -60,9 +57,6 @@ WRITES_BY_SERVICE = {
     "blobs": (Work.BLOB_COPIES, Work.BLOB_CODED),
 }
 READS = {"linearizable": Work.GET_LINEARIZABLE, "lease": Work.GET_LEASE, "stale": Work.GET_STALE}
-MIXES = {"a": Work.MIX_A, "b": Work.MIX_B, "c": Work.MIX_C}
-READ_SHARES = {Work.MIX_A: 0.5, Work.MIX_B: 0.95, Work.MIX_C: 1.0}
-"""The share of linearizable gets in each mix of the Yahoo! Cloud Serving Benchmark. The rest overwrite a stored key."""
 
 
 class Followers(StrEnum):
@@ -79,7 +73,6 @@ class Setup:
     """A cluster with one node per replica, and the faults that are injected into it."""
 
     replicas: int = BASE_REPLICAS
-    transport: str = "grpc"
     rtt_ms: float = 0.0
     """The round trip that is added between any two nodes."""
     far_rtt_ms: float = 0.0
@@ -90,25 +83,23 @@ class Setup:
 
     @property
     def without_faults(self) -> Setup:
-        return Setup(self.replicas, self.transport)
+        return Setup(self.replicas)
+
+    @property
+    def cluster(self) -> Setup:
+        """What stands for the cluster that this runs on. A killed follower stays dead, so that has its own."""
+        return self if self.followers is Followers.ONE_DEAD else self.without_faults
 
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """One load on one setup.
-
-    By default the load is a closed loop, in which each of `callers` waits for a reply before its next request. If
-    `rate_per_s` is not 0, it is an open loop, which sends at that rate without waiting.
-    """
+    """One load on one setup. Each of the `callers` waits for a reply before its next request."""
 
     work: Work
     setup: Setup = Setup()
     callers: int = 1
     batch: int = 1
     value_bytes: int = VALUE_BYTES
-    rate_per_s: float = 0.0
-    is_zipfian: bool = False
-    """Whether a mix prefers some keys, instead of choosing uniformly."""
 
     @property
     def work_name(self) -> str:
@@ -121,7 +112,7 @@ class Case:
 
     @property
     def is_heavy(self) -> bool:
-        """Whether the load is anything but the default: one caller, no batch, the default value size, a closed loop.
+        """Whether the load is anything but the default: one caller, no batch, and the default value size.
 
         Such a load can leave background work, such as compactions, that would disturb the next case. The kind of
         request and the setup do not matter.

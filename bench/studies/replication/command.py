@@ -2,7 +2,6 @@
 
 from collections.abc import Iterable
 from dataclasses import replace
-from importlib.util import find_spec
 from types import MappingProxyType
 from typing import Annotated
 
@@ -13,13 +12,12 @@ from tenfold.bench.harness.drivers import WrongDataError
 from tenfold.bench.harness.host import check_host
 from tenfold.bench.harness.options import BYTES, COUNT, MILLISECONDS, parse_integers, parse_names, parse_numbers
 from tenfold.bench.harness.report import DEFAULT_OUT, INTERRUPTED, OutOption, QuickOption
-from tenfold.bench.studies.replication.cases import BASE_REPLICAS, MIXES, READS, WRITES_BY_SERVICE
-from tenfold.bench.studies.replication.plan import GRID_CALLERS, SELECTABLE_TOPICS, SWEPT_TOPICS, Plan
+from tenfold.bench.studies.replication.cases import BASE_REPLICAS, READS, WRITES_BY_SERVICE
+from tenfold.bench.studies.replication.plan import HEADLINE_TOPICS, SELECTABLE_TOPICS, SWEPT_TOPICS, Plan
 from tenfold.bench.studies.replication.report import build_report
 from tenfold.bench.studies.replication.runner import run_plan
 from tenfold.bench.studies.replication.selection import SETTINGS, topics_of, with_topics_for
 from tenfold.bench.studies.replication.testbed import WRITERS
-from tenfold.chaos.base.report.plots import NO_PLOT
 from tenfold.client.cli.command import command, was_passed
 from tenfold.client.cli.output import Exit, Output, fail, note
 from tenfold.cluster.errors import invalid
@@ -35,22 +33,19 @@ RTT_MS_MAX = 400
 FSYNC_MS_MAX = 200
 """Longer delays would come close to the election timeout of one second."""
 BATCH_MAX = 1000
-RATE_PER_S_MAX = 50_000
-ROUNDS = 3
-SECONDS = 0.15
-SAMPLING_S = 150
-QUICK_ROUNDS = 2
-QUICK_SECONDS = 0.03
+ROUNDS = 9
+"""The fewest whose confidence interval leaves out one disturbed round at each end."""
+SECONDS = 0.1
+QUICK_SECONDS = 0.05
+QUICK_RTT = "0,40ms"
 DEFAULTS = MappingProxyType(
     {
         "--replicas": "1,3,5",
         "--rtt": "0,2,40ms",
         "--fsync": "0,2,10ms",
         "--consistency": "linearizable,lease,stale",
-        "--mix": "a,b,c",
         "--batch": "1,10,100,1000",
         "--value-size": "100,16KiB,256KiB",
-        "--rate": "200,2000,8000",
     }
 )
 
@@ -58,32 +53,20 @@ Replicas = Annotated[str, typer.Option("--replicas", help="Compare these replica
 Rtts = Annotated[str, typer.Option("--rtt", help="Add these round trips between nodes, in milliseconds.")]
 Fsyncs = Annotated[str, typer.Option("--fsync", help="Add these times to each fsync, in milliseconds.")]
 Consistencies = Annotated[str, typer.Option("--consistency", help="Read keys at these consistency levels.")]
-Mixes = Annotated[str, typer.Option("--mix", help="Run these YCSB mixes: a has 50% reads, b 95% and c only reads.")]
 Batches = Annotated[str, typer.Option("--batch", help="Write keys in batches of these sizes.")]
 ValueSizes = Annotated[str, typer.Option("--value-size", help="Write values of these sizes, in bytes or KiB.")]
-Rates = Annotated[str, typer.Option("--rate", help="Send puts in an open loop at two or more rates per second.")]
 Services = Annotated[
     str | None,
     typer.Option(
         "--service",
-        help=f"Compare the writes of these services: {', '.join(SERVICES)}. Default: all that are installed.",
+        help=f"Compare the writes of these services: {', '.join(SERVICES)}. Default: all that are installed, "
+        "or keys with --quick.",
     ),
 ]
-Rounds = Annotated[
-    int | None, typer.Option("--rounds", min=2, max=100, help=f"Measure each point this often. Default: {ROUNDS}.")
-]
+Rounds = Annotated[int, typer.Option("--rounds", min=2, max=100, help="Measure each point this often.")]
 Seconds = Annotated[
     float | None,
     typer.Option("--seconds", help=f"Measure a point for at least this many seconds per round. Default: {SECONDS}."),
-]
-SamplingSeconds = Annotated[
-    int | None,
-    typer.Option(
-        "--sampling-seconds",
-        min=1,
-        max=3600,
-        help=f"Narrow the confidence intervals of the ratios for at most this many seconds. Default: {SAMPLING_S}.",
-    ),
 ]
 Only = Annotated[
     str,
@@ -102,60 +85,55 @@ async def replication(
     rtt: Rtts = DEFAULTS["--rtt"],
     fsync: Fsyncs = DEFAULTS["--fsync"],
     consistency: Consistencies = DEFAULTS["--consistency"],
-    mix: Mixes = DEFAULTS["--mix"],
     batch: Batches = DEFAULTS["--batch"],
     value_size: ValueSizes = DEFAULTS["--value-size"],
-    rate: Rates = DEFAULTS["--rate"],
-    rounds: Rounds = None,
+    rounds: Rounds = ROUNDS,
     seconds: Seconds = None,
-    sampling_seconds: SamplingSeconds = None,
     only: Only = "",
 ) -> None:
     """Measure what replicas, slow links and slow disks add to a request.
 
-    The benchmark varies one setting at a time: replicas, the round trip between nodes, zones, slow and dead followers,
-    fsync time, read consistency, YCSB mix, batch size, value size, arrival rate and transport. It shows the results
-    beside the theoretical minimum in replication.html. It also measures how soon followers return a write, how long
-    a lost replica takes to rebuild, and what weaker modes lose in a failover. A full run takes about eight minutes.
+    With --quick, it answers three questions in half a minute: what more replicas, a slow link and a slow follower cost.
+
+    A full run takes about ten minutes. It also varies zones, fsync time, read consistency, batch size and value size,
+    and shows the results beside the theoretical minimum in replication.html. It measures how long a lost replica takes
+    to rebuild at several bandwidths, and what weaker modes lose in a failover.
 
     Options that you combine, such as --replicas 3,5 --rtt 20ms, are also measured together. That answer comes first.
     """
     if seconds is not None and not 0 < seconds <= 60:
         raise invalid("--seconds", f"{seconds:g} must be above 0 and at most 60")
     replica_counts = parse_integers("--replicas", replicas, COUNT, low=1, high=REPLICAS_MAX)
-    rtts_ms = parse_numbers("--rtt", rtt, MILLISECONDS, low=0, high=RTT_MS_MAX)
+    rtts_ms = parse_numbers(
+        "--rtt", QUICK_RTT if quick and not was_passed(context, "rtt") else rtt, MILLISECONDS, low=0, high=RTT_MS_MAX
+    )
     fsyncs_ms = parse_numbers("--fsync", fsync, MILLISECONDS, low=0, high=FSYNC_MS_MAX)
     batches = parse_integers("--batch", batch, COUNT, low=1, high=BATCH_MAX)
     value_sizes = parse_integers("--value-size", value_size, BYTES, low=1, high=DEFAULT.value_bytes_max)
+    services = _choose_services("keys" if quick and service is None else service)
+    default_topics = HEADLINE_TOPICS if quick else ()
     plan = Plan(
-        writes=tuple(work for name in _choose_services(service) for work in SERVICES[name]),
+        writes=tuple(work for name in services for work in SERVICES[name]),
         reads=tuple(READS[level] for level in parse_names("--consistency", consistency, READS)),
         replicas=_with_baseline(BASE_REPLICAS, replica_counts),
         rtts_ms=_with_baseline(0.0, rtts_ms),
         fsyncs_ms=_with_baseline(0.0, fsyncs_ms),
         batches=_with_baseline(1, batches),
         value_sizes=_with_baseline(VALUE_BYTES, value_sizes),
-        rates_per_s=parse_integers("--rate", rate, COUNT, low=1, high=RATE_PER_S_MAX),
-        callers=GRID_CALLERS if quick else CALLERS,
-        rounds=rounds or (QUICK_ROUNDS if quick else ROUNDS),
+        callers=CALLERS,
+        rounds=rounds,
         seconds=seconds or (QUICK_SECONDS if quick else SECONDS),
-        sampling_s=sampling_seconds or (0 if quick else SAMPLING_S),
-        mixes=tuple(MIXES[name] for name in parse_names("--mix", mix, MIXES)),
-        only=tuple(parse_names("--only", only, SELECTABLE_TOPICS)) if only else (),
+        only=tuple(parse_names("--only", only, SELECTABLE_TOPICS)) if only else default_topics,
         is_quick=quick,
     )
     given_options = [option for option in SETTINGS if was_passed(context, option.removeprefix("--").replace("-", "_"))]
     selected = plan.only
     plan = replace(with_topics_for(plan, given_options), combined_options=tuple(given_options))
-    if added := plan.only[len(selected) :]:
+    if only and (added := plan.only[len(selected) :]):
         note(f"bench: --only also includes {', '.join(added)}, because some values would otherwise have no effect")
-    for topic in plan.only:
+    for topic in plan.only if only else ():
         if topic in SWEPT_TOPICS and topic not in plan.sweeps():
             raise invalid("--only", f"{topic} has nothing to compare; give its setting at least two values")
-    if len(plan.rates_per_s) < 2:
-        raise invalid("--rate", "give at least two rates to compare, as in 200,2000")
-    if find_spec("matplotlib") is None:  # Importing it before the run would affect the figures.
-        note(f"bench: {NO_PLOT}")
     out.mkdir(parents=True, exist_ok=True)  # This fails before the run if the report cannot be written.
     # Every headline names the first kind of write, so a single one needs no table.
     tabulated_options = [option for option in given_options if option != "--service" or len(plan.writes) > 1]

@@ -1,24 +1,22 @@
 """The sentences of the report.
 
 Each topic has a fixed explanation of the mechanism, which is true of any run, and findings that are computed from the
-figures. A finding calls two figures different only if their rounds do not overlap, or if the confidence interval of
-their ratio excludes 1, so noise is not reported as a cost.
+figures. A finding calls two figures different only if `Results.differ` does, so noise is not reported as a cost.
 
 A ratio is the quotient of the two figures as they are printed, so that a reader who divides them gets the same.
 
-`Setup()` is the baseline: three replicas over gRPC, without faults.
+`Setup()` is the baseline: three replicas without faults. Each case has one figure, which all findings quote.
 
 A finding that quotes a single kind of write uses the plan's first, which is the put by default. The plan's other lists
 are in ascending order, so `rtts_ms[-1]` is the longest round trip.
 """
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
-from tenfold.bench.harness.drivers.distributions import ZIPF_EXPONENT
-from tenfold.bench.harness.ratios import Figure, Ratio
-from tenfold.bench.harness.text import divide_ms, format_ms, format_range_ms, format_replicas
+from tenfold.bench.harness.ratios import Figure
+from tenfold.bench.harness.text import divide_ms, format_ms, format_replicas
 from tenfold.bench.studies.replication.cases import (
     BASE_REPLICAS,
     ERASURE_CODING_NODES_MIN,
@@ -29,20 +27,18 @@ from tenfold.bench.studies.replication.cases import (
     Work,
     erasure_code,
 )
-from tenfold.bench.studies.replication.checked_keys import READ_KEYS
 from tenfold.bench.studies.replication.follower_faults import SLOW_BY_MS
-from tenfold.bench.studies.replication.freshness import WRITES_PER_S
 from tenfold.bench.studies.replication.modes import DATABASES, LEVELS, Tally
 from tenfold.bench.studies.replication.plan import COMBINED_TOPIC, MANY_CALLERS, Metric, format_size
 from tenfold.bench.studies.replication.recovery import PAIR_BYTES, PUTS_PER_S
 from tenfold.bench.studies.replication.results import TOLERANCE_MS, TOLERANCE_SHARE, TOO_NOISY, Results
 from tenfold.bench.studies.replication.testbed import BLOB_BYTES
-from tenfold.chaos.base.comparison import CONFIDENCE
+from tenfold.cluster.formats.counts import join_names
 
 NO_CLEAR_DIFFERENCE = "and the rounds show no clear difference"
 UNCONFIRMED = "but the rounds vary too much to confirm that difference"
 LARGE_RATIO = 1.25
-"""Medians that are this far apart may well differ, even if their rounds overlap."""
+"""Medians that are this far apart may well differ, even if the rounds cannot show it."""
 TOLERANCE = f"{TOLERANCE_SHARE:.0%} or {TOLERANCE_MS:g} ms"
 NOISY_SHARE = 0.025
 """If a larger share of the puts is slow without a fault, the counts say nothing about the faults."""
@@ -62,20 +58,29 @@ def _divide_rates(rate: float, baseline: float) -> float:
     return round(rate) / (round(baseline) or baseline)
 
 
-def compare_latencies(figure: Figure, baseline: Figure) -> str:
+def _compare_latencies(figure: Figure, baseline: Figure, *, differ: bool) -> str:
     """Return a phrase such as "3.0 ms instead of 2.0 ms (50% longer)"."""
-    if not figure.differs_from(baseline):
+    if not differ:
         return f"{format_ms(figure.median)} against {format_ms(baseline.median)}, {_caveat(figure, baseline)}"
     change = _describe_change(divide_ms(figure.median, baseline.median), "longer", "shorter", "as long")
     return f"{format_ms(figure.median)} instead of {format_ms(baseline.median)} ({change})"
 
 
-def compare_rates(figure: Figure, baseline: Figure, *, noun: str = "puts") -> str:
+def _compare_times(figure: Figure, baseline: Figure) -> str:
+    return _compare_latencies(figure, baseline, differ=figure.differs_from(baseline))
+
+
+def compare_cases(results: Results, case: Case, baseline: Case) -> str:
+    return _compare_latencies(results.figure(case), results.figure(baseline), differ=results.differ(case, baseline))
+
+
+def _compare_rates(results: Results, case: Case, baseline: Case) -> str:
     """Return a phrase such as "3,000 puts per second instead of 4,000 (25% fewer)"."""
-    if not figure.differs_from(baseline):
-        return f"{figure.median:,.0f} {noun} per second against {baseline.median:,.0f}, {_caveat(figure, baseline)}"
-    change = _describe_change(_divide_rates(figure.median, baseline.median), "more", "fewer", "as many")
-    return f"{figure.median:,.0f} {noun} per second instead of {baseline.median:,.0f} ({change})"
+    rate, before = results.figure(case, Metric.THROUGHPUT), results.figure(baseline, Metric.THROUGHPUT)
+    if not results.differ(case, baseline, Metric.THROUGHPUT):
+        return f"{rate.median:,.0f} puts per second against {before.median:,.0f}, {_caveat(rate, before)}"
+    change = _describe_change(_divide_rates(rate.median, before.median), "more", "fewer", "as many")
+    return f"{rate.median:,.0f} puts per second instead of {before.median:,.0f} ({change})"
 
 
 def _caveat(figure: Figure, baseline: Figure) -> str:
@@ -97,33 +102,6 @@ def _describe_change(ratio: float, above: str, below: str, multiple: str) -> str
     return f"{1 - ratio:.0%} {below}"
 
 
-def _describe_ratio(quotient: float, paired: Ratio, multiple: str) -> str:
-    """Return a phrase such as "1.25 times as long (95% confidence: 1.20 to 1.31, from 14 rounds)".
-
-    The quotient of two medians can lie outside the interval of the paired rounds, which is then widened to include it.
-    """
-    ratio = Ratio(quotient, min(paired.low, quotient), max(paired.high, quotient), paired.pairs)
-    interval = f"{CONFIDENCE:.0%} confidence: {ratio.low:.2f} to {ratio.high:.2f}, from {ratio.pairs} rounds"
-    phrase = f"{ratio.median:.2f} times {multiple} ({interval})"
-    return phrase if ratio.is_significant else f"{phrase}, {NO_CLEAR_DIFFERENCE}"
-
-
-def _compare_paired_latencies(results: Results, topic: str, work: Work, setup: Setup, baseline: Setup) -> str:
-    """Return a phrase such as "4.4 ms against 3.8 ms, or 1.16 times as long (...)"."""
-    after, before = (results.figure(Case(work, compared)).median for compared in (setup, baseline))
-    ratio = _describe_ratio(divide_ms(after, before), results.ratios(topic, Metric.P50)[baseline, setup], "as long")
-    return f"{format_ms(after)} against {format_ms(before)}, or {ratio}"
-
-
-def _compare_paired_rates(results: Results, topic: str, setup: Setup, baseline: Setup) -> str:
-    """Return a sentence that compares the puts per second of many callers."""
-    cases = (Case(Work.PUT, compared, MANY_CALLERS) for compared in (setup, baseline))
-    after, before = (results.figure(case, Metric.THROUGHPUT).median for case in cases)
-    paired = results.ratios(topic, Metric.THROUGHPUT)[baseline, setup]
-    ratio = _describe_ratio(_divide_rates(after, before), paired, "as many")
-    return f"{MANY_CALLERS} callers get {after:,.0f} puts per second against {before:,.0f}, or {ratio}."
-
-
 def describe_anomalies(mode: str, tally: Tally) -> str:
     return f"{tally.anomalies:,} of {tally.requests:,} {'lost' if mode in DATABASES else 'stale'}"
 
@@ -134,7 +112,7 @@ def _quote_work_names(works: Sequence[Work]) -> str:
 
 def _compare_setups(results: Results, work: Work, setup: Setup, baseline: Setup) -> str:
     """Return a phrase that compares one caller's median latency for `work` in `setup` with that in `baseline`."""
-    return compare_latencies(results.figure(Case(work, setup)), results.figure(Case(work, baseline)))
+    return compare_cases(results, Case(work, setup), Case(work, baseline))
 
 
 def _describe_slowed_writes(results: Results, setup: Setup, baseline: Setup, delay_ms: float, node: str) -> str:
@@ -144,9 +122,9 @@ def _describe_slowed_writes(results: Results, setup: Setup, baseline: Setup, del
     """
     slower = []
     for work in results.plan.writes:
-        figure = results.figure(Case(work, setup))
-        before = results.figure(Case(work, baseline))
-        if figure.differs_from(before) and figure.median - before.median >= WAITED_SHARE_MIN * delay_ms:
+        case, before = Case(work, setup), Case(work, baseline)
+        added_ms = results.figure(case).median - results.figure(before).median
+        if results.differ(case, before) and added_ms >= WAITED_SHARE_MIN * delay_ms:
             slower.append(work)
     threshold = format_ms(WAITED_SHARE_MIN * delay_ms)
     if not slower:
@@ -159,7 +137,7 @@ def _findings_on_replicas(results: Results) -> list[str]:
     plan = results.plan
     steps = list(pairwise(plan.replicas))
     findings = [_summarize_replicas(results), *(_describe_more_replicas(results, *step) for step in steps)]
-    if plan.includes("rtt") and (rtt_ms := plan.rtts_ms[-1]):
+    if plan.includes("rtt") and not plan.is_quick and (rtt_ms := plan.rtts_ms[-1]):
         fewer, more = steps[-1]
         puts = _compare_setups(results, Work.PUT, Setup(more, rtt_ms=rtt_ms), Setup(fewer, rtt_ms=rtt_ms))
         findings.append(f"Over links of {rtt_ms:g} ms, a put to {more} replicas instead of {fewer} takes {puts}.")
@@ -180,36 +158,20 @@ def _summarize_replicas(results: Results) -> str:
                 f"{format_ms(results.figure(Case(work, Setup(replicas))).median)} with {format_replicas(replicas)}"
                 for replicas in plan.replicas
             ]
-            sentences.append(f"A {work} takes {_join_with_and(latencies)}.")
+            sentences.append(f"A {work} takes {join_names(latencies)}.")
             cases = {format_replicas(replicas): Case(work, Setup(replicas)) for replicas in plan.replicas}
-            sentences += _describe_unclear_steps(results, cases, _find_paired_differences(results, work))
-    tolerated = _join_with_and([str((replicas - 1) // 2) for replicas in plan.replicas])
+            sentences += _describe_unclear_steps(results, cases)
+    tolerated = join_names([str((replicas - 1) // 2) for replicas in plan.replicas])
     return " ".join([*sentences, f"The number of nodes that may fail is {tolerated}."])
 
 
-def _find_paired_differences(results: Results, work: Work) -> set[Case]:
-    """Return the cases whose latency differs from that at the next lower replication factor in paired rounds."""
-    if work is not results.plan.writes[0]:
-        return set()
-    ratios = results.ratios("replicas", Metric.P50)
-    return {Case(work, setup) for (_, setup), ratio in ratios.items() if ratio.is_significant}
-
-
-def _describe_unclear_steps(
-    results: Results, cases: Mapping[str, Case], paired_differences: Collection[Case] = ()
-) -> list[str]:
+def _describe_unclear_steps(results: Results, cases: Mapping[str, Case]) -> list[str]:
     """Return a sentence for each two neighbours among the labelled `cases` whose latencies do not clearly differ."""
-    sentences = []
-    for (label_before, case_before), (label, case) in pairwise(cases.items()):
-        before, after = results.figure(case_before), results.figure(case)
-        if after.differs_from(before):
-            continue
-        ranges = f"the ranges are {format_range_ms(before)} and {format_range_ms(after)}"
-        if case in paired_differences:
-            sentences.append(f"Only measuring them in pairs tells {label_before} from {label}: {ranges}.")
-        else:
-            sentences.append(f"There is no clear difference between {label_before} and {label}: {ranges}.")
-    return sentences
+    return [
+        f"The difference between {label_before} and {label} is within the noise."
+        for (label_before, before), (label, case) in pairwise(cases.items())
+        if not results.differ(case, before)
+    ]
 
 
 def _findings_on_combination(results: Results) -> list[str]:
@@ -219,22 +181,21 @@ def _findings_on_combination(results: Results) -> list[str]:
     for label, line in sweep.lines.items():
         cases = {tick: case for tick, case in zip(sweep.ticks, line, strict=True) if case.is_possible}
         latencies = [f"{format_ms(results.figure(case).median)} with {tick}" for tick, case in cases.items()]
-        sentences = [f"“{label}” takes {_join_with_and(latencies)}.", *_describe_unclear_steps(results, cases)]
+        sentences = [f"“{label}” takes {join_names(latencies)}.", *_describe_unclear_steps(results, cases)]
         findings.append(" ".join(sentences))
     return findings
-
-
-def _join_with_and(parts: Sequence[str]) -> str:
-    return f"{', '.join(parts[:-1])} and {parts[-1]}" if len(parts) > 1 else parts[0]
 
 
 def _describe_more_replicas(results: Results, fewer: int, more: int) -> str:
     """Return how `more` replicas instead of `fewer` change latency, throughput, disk space and fault tolerance."""
     work = results.plan.writes[0]
-    latency = _compare_paired_latencies(results, "replicas", work, Setup(more), Setup(fewer))
-    rates = _compare_paired_rates(results, "replicas", Setup(more), Setup(fewer))
+    latency = _compare_setups(results, work, Setup(more), Setup(fewer))
+    busy, busy_baseline = (Case(Work.PUT, Setup(replicas), MANY_CALLERS) for replicas in (more, fewer))
+    rates = (
+        "" if results.plan.is_quick else f"{MANY_CALLERS} callers get {_compare_rates(results, busy, busy_baseline)}. "
+    )
     return (
-        f"With {more} replicas instead of {fewer}, a {work} takes {latency}. {rates} "
+        f"With {more} replicas instead of {fewer}, a {work} takes {latency}. {rates}"
         f"The data takes {more / fewer:.1f} times the disk space, and the number of nodes that may fail goes from "
         f"{(fewer - 1) // 2} to {(more - 1) // 2}."
     )
@@ -243,12 +204,11 @@ def _describe_more_replicas(results: Results, fewer: int, more: int) -> str:
 def _describe_erasure_coding(results: Results, nodes: int) -> str:
     """Return how erasure coding on `nodes` nodes compares with full copies, in disk space and in latency."""
     data, parity = erasure_code(nodes)
-    coded = results.figure(Case(Work.BLOB_CODED, Setup(nodes)))
-    copies = results.figure(Case(Work.BLOB_COPIES, Setup(nodes)))
+    coded, copies = Case(Work.BLOB_CODED, Setup(nodes)), Case(Work.BLOB_COPIES, Setup(nodes))
     return (
         f"On {nodes} nodes, {data}+{parity} erasure coding stores {nodes / data:.1f} times an object's size, "
         f"and copies store {nodes} times. Compared with copies, writing {format_size(BLOB_BYTES)} takes "
-        f"{compare_latencies(coded, copies)}."
+        f"{compare_cases(results, coded, copies)}."
     )
 
 
@@ -260,7 +220,10 @@ def _describe_delay(results: Results, setup: Setup, delay_ms: float, cause: str,
     checks = [results.check(Case(work, setup)) for work in results.plan.writes]
     first = checks[0]
     delays_paid = "; ".join(
-        f"{check.case.work} {(check.measured_ms - check.undelayed_ms) / delay_ms:.1f}" for check in checks
+        f"{check.case.work} {(check.measured_ms - check.undelayed_ms) / delay_ms:.1f}"
+        if results.differ(check.case, check.case.without_faults)
+        else f"{check.case.work} within the noise"
+        for check in checks
     )
     return [
         f"With {cause}, a {first.case.work} takes {_compare_setups(results, first.case.work, setup, Setup())}. "
@@ -299,22 +262,25 @@ def _findings_on_zones(results: Results) -> list[str]:
 def _findings_on_followers(results: Results) -> list[str]:
     """Return what one slow follower, two slow followers and one dead follower cost."""
     work = results.plan.writes[0]
-    slow = Setup(followers=Followers.ONE_SLOW)
-    all_slow = results.figure(Case(work, Setup(followers=Followers.ALL_SLOW)))
-    dead = Setup(followers=Followers.ONE_DEAD)
+    slow, all_slow, dead = (
+        Setup(followers=followers) for followers in (Followers.ONE_SLOW, Followers.ALL_SLOW, Followers.ONE_DEAD)
+    )
+    findings = [
+        f"With one follower's disk {SLOW_FOLLOWER_MS:g} ms slower, a {work} takes "
+        f"{_compare_setups(results, work, slow, Setup())}. With both slow, every majority includes a slow one, and it "
+        f"takes {_compare_setups(results, work, all_slow, Setup())}.",
+        _describe_slowed_writes(results, slow, Setup(), SLOW_FOLLOWER_MS, "one slow follower"),
+    ]
+    if results.plan.is_quick:
+        return findings
     healthy, *faults = results.follower_faults
     noise = f", so this host was {TOO_NOISY}" if healthy.slow_puts > NOISY_SHARE * healthy.puts else ""
     return [
-        f"One follower was made {SLOW_FOLLOWER_MS:g} ms slower, or was paused. In the worst trial, "
-        f"{max(fault.slow_puts for fault in faults)} of the next {healthy.puts} puts were delayed by "
-        f"{SLOW_BY_MS:g} ms or more. Without a fault, {healthy.slow_puts} puts were that slow{noise}. "
-        f"The p99 was at most {format_ms(max(fault.p99_ms for fault in faults))}, against {format_ms(healthy.p99_ms)}. "
-        f"With both followers slow, every majority includes a slow one, and a {work} takes "
-        f"{format_ms(all_slow.median)}.",
-        f"With one follower's disk {SLOW_FOLLOWER_MS:g} ms slower, a {work} takes "
-        f"{_compare_paired_latencies(results, 'followers', work, slow, Setup())}.",
-        _describe_slowed_writes(results, slow, Setup(), SLOW_FOLLOWER_MS, "one slow follower"),
+        *findings,
         f"With one follower dead, a {work} takes {_compare_setups(results, work, dead, Setup())}.",
+        f"In the worst trial of a follower that became slow or was paused, {max(fault.slow_puts for fault in faults)} "
+        f"of the next {healthy.puts} puts were delayed by {SLOW_BY_MS:g} ms or more. Without a fault, "
+        f"{healthy.slow_puts} puts were that slow{noise}.",
     ]
 
 
@@ -328,10 +294,10 @@ def _findings_on_reads(results: Results) -> list[str]:
 def _findings_on_batches(results: Results) -> list[str]:
     """Return how one caller's throughput and latency differ between the largest and the smallest batch."""
     smallest, *_, largest = (Case(Work.PUT, batch=size) for size in results.plan.batches)
-    rates = compare_rates(results.figure(largest, Metric.THROUGHPUT), results.figure(smallest, Metric.THROUGHPUT))
+    rates = _compare_rates(results, largest, smallest)
     return [
         f"With batches of {largest.batch:,} instead of {smallest.batch:,}, one caller gets {rates}. "
-        f"A request takes {compare_latencies(results.figure(largest), results.figure(smallest))}."
+        f"A request takes {compare_cases(results, largest, smallest)}."
     ]
 
 
@@ -340,81 +306,33 @@ def _findings_on_values(results: Results) -> list[str]:
     smallest, *_, largest = results.plan.value_sizes
     findings = []
     for replicas in results.plan.replicas:
-        large, small = (
-            results.figure(Case(Work.PUT, Setup(replicas), value_bytes=size)) for size in (largest, smallest)
-        )
+        large, small = (Case(Work.PUT, Setup(replicas), value_bytes=size) for size in (largest, smallest))
         findings.append(
             f"With {format_replicas(replicas)}, a put of {format_size(largest)} instead of {format_size(smallest)} "
-            f"takes {compare_latencies(large, small)}."
+            f"takes {compare_cases(results, large, small)}."
         )
     return findings
-
-
-def _findings_on_open_loop(results: Results) -> list[str]:
-    """Return how the p99 changes with the arrival rate, and how an open loop changes the median on a slow link."""
-    lowest, *_, highest = results.plan.rates_per_s
-    busy, calm = (results.figure(Case(Work.PUT, rate_per_s=rate), Metric.P99) for rate in (highest, lowest))
-    findings = [
-        f"At {highest:,} puts per second instead of {lowest:,}, the 99th percentile is {compare_latencies(busy, calm)}."
-    ]
-    if results.plan.includes("rtt") and (rtt_ms := results.plan.rtts_ms[-1]):
-        far = Setup(rtt_ms=rtt_ms)
-        open_loop = results.figure(Case(Work.PUT, far, rate_per_s=lowest))
-        closed_loop = results.figure(Case(Work.PUT, far))
-        findings.append(
-            f"With a round trip of {rtt_ms:g} ms and {lowest:,} puts per second instead of one at a time, the median "
-            f"is {compare_latencies(open_loop, closed_loop)}."
-        )
-    return findings
-
-
-def _findings_on_transport(results: Results) -> list[str]:
-    """Return how Unix sockets between the nodes change the latency and the throughput of puts, against gRPC."""
-    socket = Setup(transport="socket")
-    latencies = _compare_paired_latencies(results, "transport", Work.PUT, socket, Setup())
-    rates = _compare_paired_rates(results, "transport", socket, Setup())
-    return [f"Over sockets instead of gRPC, a put takes {latencies}. {rates}"]
 
 
 def _findings_on_recovery(results: Results) -> list[str]:
     """Return how the larger rebuild compares with a copy and with the smaller one, and what clients noticed."""
     small, large = results.recovery
-    rebuild_ms, copy_ms, small_ms = large.rebuild_ms.median, large.copy_ms.median, small.rebuild_ms.median
-    idle_ms = large.idle_rebuild_ms.median
     return [
-        f"Rebuilding {large.data_mib} MiB takes {format_ms(rebuild_ms)}. That is {divide_ms(rebuild_ms, copy_ms):.1f} "
-        f"times the {format_ms(copy_ms)} of a plain copy, and {divide_ms(rebuild_ms, small_ms):.1f} times the "
-        f"{format_ms(small_ms)} for {small.data_mib} MiB. Meanwhile, the p99 of puts is "
-        f"{format_ms(large.rebuilding.latency_ms(0.99))} against {format_ms(large.healthy.latency_ms(0.99))} before, "
-        f"and {large.failures:,} of them failed. Without clients, the rebuild takes {format_ms(idle_ms)}, "
-        f"or {divide_ms(idle_ms, copy_ms):.1f} times the copy."
+        f"Rebuilding {large.data_mib} MiB instead of {small.data_mib} MiB takes "
+        f"{_compare_times(large.rebuild_ms, small.rebuild_ms)}. Meanwhile, {large.failures:,} puts failed.",
+        f"Compared with a plain copy, a rebuild without clients takes "
+        f"{_compare_times(large.idle_rebuild_ms, large.copy_ms)}.",
     ]
 
 
-def _findings_on_mixes(results: Results) -> list[str]:
-    """Return how Zipfian keys change the throughput of each mix, against uniform keys."""
-    findings = []
-    for work in results.plan.mixes:
-        cases = (Case(work, callers=MANY_CALLERS, is_zipfian=is_zipfian) for is_zipfian in (True, False))
-        zipfian, uniform = (results.figure(case, Metric.THROUGHPUT) for case in cases)
-        rates = compare_rates(zipfian, uniform, noun="operations")
-        findings.append(f"With Zipfian instead of uniform keys, “{work}” gets {rates}.")
-    return findings
-
-
-def _findings_on_freshness(results: Results) -> list[str]:
-    """Return, for each round trip, how many of the earliest reads were fresh, and when the last stale one was sent."""
-    findings = []
-    for curve in results.freshness:
-        first = next(point for point in curve.points if point.reads)
-        last_stale = "No read was stale."
-        if curve.last_stale_ms is not None:
-            last_stale = f"The last stale read was sent {format_ms(curve.last_stale_ms)} after its write."
-        findings.append(
-            f"With {curve.rtt_ms:g} ms added to the round trip, {first.fresh} of the {first.reads} earliest reads "
-            f"after an acknowledgement were fresh. {last_stale}"
-        )
-    return findings
+def _findings_on_bandwidth(results: Results) -> list[str]:
+    """Return how the rebuild at each limit compares with that without one, the narrowest first."""
+    unlimited, *limited = results.bandwidth
+    return [
+        f"Rebuilding {row.data_mib} MiB over a link of {row.limit_mib_per_s} MiB/s takes "
+        f"{_compare_times(row.rebuild_ms, unlimited.rebuild_ms)}."
+        for row in reversed(limited)
+    ]
 
 
 def _findings_on_counts(results: Results) -> list[str]:
@@ -435,8 +353,7 @@ def _findings_on_modes(results: Results) -> list[str]:
         strongest, *weaker = (by_mode[mode] for mode in modes)
         sentences = [f"In two failovers, “{strongest.mode}” {anomaly.format(strongest.anomalies)}."]
         for result in weaker:
-            share = divide_ms(result.p50_ms, strongest.p50_ms)
-            sentences.append(f"“{result.mode}” has {share:.0%} of its latency, and {anomaly.format(result.anomalies)}.")
+            sentences.append(f"“{result.mode}” {anomaly.format(result.anomalies)}.")
         findings.append(" ".join(sentences))
     return findings
 
@@ -459,7 +376,7 @@ TOPICS = {
     COMBINED_TOPIC: Topic(
         "What do your settings cost together?",
         "The replicas, round trips and fsync times that you gave apply together here, to each request that you named. "
-        "Each of the other sections varies one setting. The load is one caller, unless a line names a rate.",
+        "Each of the other sections varies one setting. The load is one caller.",
         _findings_on_combination,
     ),
     "replicas": Topic(
@@ -514,6 +431,13 @@ TOPICS = {
         "bytes from a file over TCP to another file, and syncs that.",
         _findings_on_recovery,
     ),
+    "bandwidth": Topic(
+        "How does the bandwidth decide the time to rebuild a replica?",
+        "All of the replica's data must cross the link from its leader, so a rebuild takes at least the size divided "
+        "by the bandwidth. On a fast link, the CPUs and the disks decide instead. Until the rebuild ends, the shard "
+        "survives one failure fewer. The cluster is idle here.",
+        _findings_on_bandwidth,
+    ),
     "fsync": Topic(
         "What does a slow disk cost?",
         "A Raft leader syncs its log while its followers sync theirs, so a commit pays for one fsync. Blobs need two "
@@ -526,20 +450,6 @@ TOPICS = {
         "fsync. A lease read trusts the clocks instead. A stale read takes whatever one replica has.",
         _findings_on_reads,
     ),
-    "freshness": Topic(
-        "How soon does a follower return a write?",
-        "A follower returns a write only once it has applied it. It learns of the commit from the leader's next "
-        f"message, and applies it at its next tick. Here {WRITES_PER_S} puts a second arrive at random times, and each "
-        "is followed by stale reads at both followers. A read is fresh if it returns that put's value.",
-        _findings_on_freshness,
-    ),
-    "mixes": Topic(
-        "What do mixed loads and hot keys cost?",
-        f"These are the mixes of gets and puts from YCSB, on {READ_KEYS:,} keys in one shard. With Zipfian keys "
-        f"(exponent {ZIPF_EXPONENT}), a few keys get most of the requests. Two puts of one key cannot share a "
-        "log entry.",
-        _findings_on_mixes,
-    ),
     "batches": Topic(
         "What does batching gain?",
         "The puts of a batch share one request, one round trip and one fsync.",
@@ -549,19 +459,5 @@ TOPICS = {
         "What do large values cost?",
         "Every byte is sent to each replica and written to its disk, so size costs more with more replicas.",
         _findings_on_values,
-    ),
-    "open_loop": Topic(
-        "What if requests do not wait for each other?",
-        "In the other sections, a caller sends a request only after its last reply, so a slow system gets less load. "
-        "Here requests arrive at random times at a fixed rate (an open loop), and latency counts from when a request "
-        "was due. A client has one call per shard in flight, so a request also waits for the rest of the previous "
-        "commit, which can add up to one round trip. At a low rate, the median rests on few requests.",
-        _findings_on_open_loop,
-    ),
-    "transport": Topic(
-        "What does gRPC between the nodes cost?",
-        "Nodes use gRPC by default, as they do across hosts. On one host, “tenfold up --transport socket” connects "
-        "them by Unix sockets instead.",
-        _findings_on_transport,
     ),
 }

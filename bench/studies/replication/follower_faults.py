@@ -19,7 +19,6 @@ from tenfold.bench.studies.replication.testbed import Testbed
 from tenfold.chaos.base.statistics import percentile
 
 PUTS = 200
-QUICK_PUTS = 50
 SLOW_BY_MS = SLOW_FOLLOWER_MS / 2
 """A put is slow if it takes this much longer than the median without a fault."""
 BURST_PUTS = 5

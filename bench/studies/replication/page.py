@@ -12,14 +12,13 @@ from tenfold.bench.harness.ratios import Figure
 from tenfold.bench.harness.report import QUICK_CAUTION, describe_machine
 from tenfold.bench.harness.text import format_ms, format_range_ms
 from tenfold.bench.studies.replication.findings import TOLERANCE, TOPICS, summarize_checks
-from tenfold.bench.studies.replication.freshness import DELAYS_MS
-from tenfold.bench.studies.replication.plan import COMBINED_TOPIC, Metric, Sweep
+from tenfold.bench.studies.replication.plan import COMBINED_TOPIC, HEADLINE_TOPICS, Metric, Sweep
 from tenfold.bench.studies.replication.results import Check, Results
 from tenfold.bench.studies.replication.tables import (
     Figures,
+    tabulate_bandwidth,
     tabulate_counts,
     tabulate_follower_faults,
-    tabulate_freshness,
     tabulate_modes,
     tabulate_recovery,
 )
@@ -37,7 +36,6 @@ from tenfold.chaos.base.report.markup import (
 )
 from tenfold.chaos.base.report.page import CurveChart, Heading, Page, Series
 
-HEADLINE_TOPICS = ("replicas", "rtt", "followers")
 CHECK_COLUMNS = ("write", "injected delay", "minimum", "without delay", "their sum", "measured", "verdict")
 NUMERIC_CHECK_COLUMNS = ("minimum", "without delay", "their sum", "measured")
 
@@ -56,24 +54,18 @@ class Section(NamedTuple):
 
 def build_sections(results: Results) -> list[Section]:
     """Return a section with findings and tables for each topic that the plan varies."""
-    tables = {
-        name: [_tabulate(results.for_topic(name), sweep) for sweep in sweeps]
-        for name, sweeps in results.plan.sweeps().items()
-    }
+    tables = {name: [_tabulate(results, sweep) for sweep in sweeps] for name, sweeps in results.plan.sweeps().items()}
     if results.follower_faults:
         tables["followers"].append(tabulate_follower_faults(results))
     if results.recovery:
         tables["recovery"] = [tabulate_recovery(results)]
-    if results.freshness:
-        tables["freshness"] = [tabulate_freshness(results)]
+    if results.bandwidth:
+        tables["bandwidth"] = [tabulate_bandwidth(results)]
     if results.counts:
         tables["counts"] = [tabulate_counts(results)]
     if results.modes:
         tables["modes"] = [tabulate_modes(results)]
-    return [
-        Section(name, TOPICS[name].question, TOPICS[name].find(results.for_topic(name)), tables[name])
-        for name in tables
-    ]
+    return [Section(name, TOPICS[name].question, TOPICS[name].find(results), tables[name]) for name in tables]
 
 
 def _tabulate(results: Results, sweep: Sweep) -> Figures:
@@ -110,7 +102,8 @@ def build_document(
     """The terminal shows the answers of the heading, and the `detailed_topics` with their tables."""
     page = Page()
     cards = [_render_section(page, results, part, is_detailed=part.topic in detailed_topics) for part in sections]
-    ending = [_render_checks(results), appendix, _render_method(results)]
+    checks = _render_checks(results)
+    ending = [off_screen(checks) if results.plan.is_quick else checks, appendix, _render_method(results)]
     return Document(_build_heading(results, sections), [cards, ending], page)
 
 
@@ -138,7 +131,7 @@ def _build_heading(results: Results, sections: Sequence[Section]) -> Heading:
         ],
         figures=[
             ("cores for all nodes and the client", str(machine["cpus"])),
-            ("fsync of this disk", format_ms(results.disk_fsync_ms)),
+            (f"fsync on {machine['file_system']}", format_ms(results.disk_fsync_ms)),
             ("Python", str(machine["python"])),
         ],
     )
@@ -155,15 +148,13 @@ def _render_section(page: Page, results: Results, part: Section, *, is_detailed:
     return card if is_detailed else off_screen(card)
 
 
-def _render_figures(page: Page, all_results: Results, part: Section, *, is_open: bool) -> list[Content]:
+def _render_figures(page: Page, results: Results, part: Section, *, is_open: bool) -> list[Content]:
     """Return the tables that belong to no sweep, and a chart with a table for each sweep."""
-    results, sweeps = all_results.for_topic(part.topic), all_results.plan.sweeps().get(part.topic, ())
+    sweeps = results.plan.sweeps().get(part.topic, ())
     tables = [
         element("article", element("h3", title), table(columns, rows, numbers=columns[1:]))
         for title, columns, rows in part.tables[len(sweeps) :]
     ]
-    if not sweeps:
-        return [page.chart(_build_freshness_chart(results)), *tables] if part.topic == "freshness" else [*tables]
     charts = [
         element(
             "article",
@@ -190,17 +181,7 @@ def _build_chart(results: Results, sweep: Sweep) -> CurveChart:
         values = [scale * case.minimum_ms(results.disk_fsync_ms) for case in cases]
         series.append(Series(label, list(zip(positions, values, strict=True)), "muted", dash))
     ticks = list(zip(positions, sweep.ticks, strict=True))
-    return CurveChart(sweep.title, series, ticks, is_latency, sweep.is_logarithmic)
-
-
-def _build_freshness_chart(results: Results) -> CurveChart:
-    """Return the percentage of fresh reads by the time since the write, with a line for each round trip."""
-    series = []
-    for tone, curve in enumerate(results.freshness):
-        percentages = [100 * point.fresh / point.reads if point.reads else None for point in curve.points]
-        series.append(Series(f"% fresh, {curve.label}", list(enumerate(percentages)), tone))
-    ticks: list[tuple[float, str]] = [(position, f"{ms} ms") for position, ms in enumerate(DELAYS_MS)]
-    return CurveChart("Percentage of fresh reads, by the time since the write", series, ticks, is_latency=False)
+    return CurveChart(sweep.title, series, ticks, is_latency)
 
 
 def _render_checks(results: Results) -> Block | None:
@@ -229,8 +210,7 @@ def _render_method(results: Results) -> Block:
         "Each cluster has one real process per replica on this host, a single shard, and fsync on. Unless a chart "
         "says otherwise, there are three replicas, one caller and values of 100 bytes. The charts show each point's "
         "median round, and a bar from its lowest round to its highest. A line is faint where two such ranges overlap. "
-        "Two figures count as different only if their rounds do not overlap. The ratios for replicas, "
-        "one slow follower and sockets have longer, paired rounds, which continue until the confidence intervals are "
-        "narrow or --sampling-seconds have passed. Each ratio gives their number. All other points have "
-        f"{plan.rounds} rounds of at least {plan.seconds:g} s. For steadier figures, raise --seconds and --rounds.",
+        f"Each point has {plan.rounds} rounds of at least {plan.seconds:g} s, and all answers share one baseline. Two "
+        "figures count as different only if their ratio, round by round, is further from 1 than its noise and than "
+        "10%. For steadier figures, raise --seconds and --rounds.",
     )

@@ -9,32 +9,21 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from itertools import product, starmap
-from typing import Any, NamedTuple
+from typing import Any
 
 from tenfold.bench.harness.cluster import VALUE_BYTES
 from tenfold.bench.harness.text import format_replicas
-from tenfold.bench.studies.replication.cases import BASE_REPLICAS, READS, Case, Followers, Setup, Work
+from tenfold.bench.studies.replication.cases import READS, Case, Followers, Setup, Work
 from tenfold.cluster.formats.counts import format_count
 
 GRID_CALLERS = (1, 64)
 GRID_BATCH = 100
 MANY_CALLERS = 64
-TRANSPORTS = ("grpc", "socket")
-SWEPT_TOPICS = (
-    "replicas",
-    "rtt",
-    "zones",
-    "followers",
-    "fsync",
-    "reads",
-    "mixes",
-    "batches",
-    "values",
-    "open_loop",
-    "transport",
-)
+SWEPT_TOPICS = ("replicas", "rtt", "zones", "followers", "fsync", "reads", "batches", "values")
 """The topics that have sweeps, in the order of the report."""
-SELECTABLE_TOPICS = (*SWEPT_TOPICS, "recovery")
+SELECTABLE_TOPICS = (*SWEPT_TOPICS, "recovery", "bandwidth")
+HEADLINE_TOPICS = ("replicas", "rtt", "followers")
+"""The questions that a report answers first, and the only ones of a quick run."""
 COMBINED_TOPIC = "combined"
 COMBINED_LINES_MAX = 8
 """A chart has this many colours."""
@@ -60,15 +49,6 @@ class Sweep:
     """The places of the ticks on a linear axis. Without them, the ticks are evenly spaced."""
     minimums: Mapping[str, Sequence[Case]] = field(default_factory=dict)
     """Lines that show the theoretical minimum of their cases. These need no measurement."""
-    is_logarithmic: bool = False
-
-
-class Series(NamedTuple):
-    """Cases that are sampled in paired rounds of their own, so that the ratio of each to the one before it is known."""
-
-    topic: str
-    metric: Metric
-    cases: tuple[Case, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,13 +65,9 @@ class Plan:
     fsyncs_ms: tuple[float, ...]
     batches: tuple[int, ...]
     value_sizes: tuple[int, ...]
-    rates_per_s: tuple[int, ...]
     callers: tuple[int, ...]
     rounds: int
     seconds: float
-    sampling_s: float = 0.0
-    """The time limit for narrowing the confidence intervals of `paired_series`."""
-    mixes: tuple[Work, ...] = ()
     only: tuple[str, ...] = ()
     """If not empty, only these of `SELECTABLE_TOPICS` are measured, without the grid."""
     is_quick: bool = False
@@ -99,8 +75,6 @@ class Plan:
     """The options that the user gave, such as "--rtt", which are also measured together."""
 
     def includes(self, topic: str) -> bool:
-        if topic == "recovery" and self.is_quick:
-            return topic in self.only  # Even small rebuilds would double the time of a trial.
         return not self.only or topic in self.only
 
     @property
@@ -117,35 +91,6 @@ class Plan:
             "one near, one far": Setup(rtt_ms=near_ms, far_rtt_ms=far_ms),
             "both far": Setup(rtt_ms=far_ms),
         }
-
-    def paired_series(self) -> list[Series]:
-        """Return the series whose ratios the report quotes. These differences are too small for a few short rounds."""
-        factors = list(map(Setup, self.replicas))
-        followers = [Setup(), Setup(followers=Followers.ONE_SLOW)]
-        transports = [Setup(BASE_REPLICAS, transport) for transport in TRANSPORTS]
-
-        def latencies(topic: str, work: Work, setups: Sequence[Setup]) -> Series:
-            return Series(topic, Metric.P50, tuple(Case(work, setup) for setup in setups))
-
-        def throughputs(topic: str, setups: Sequence[Setup]) -> Series:
-            return Series(topic, Metric.THROUGHPUT, tuple(Case(Work.PUT, setup, MANY_CALLERS) for setup in setups))
-
-        candidates = [
-            latencies("replicas", self.writes[0], factors),
-            throughputs("replicas", factors),
-            latencies("followers", self.writes[0], followers),
-            latencies("transport", Work.PUT, transports),
-            throughputs("transport", transports),
-        ]
-        return [series for series in candidates if self.includes(series.topic) and len(series.cases) > 1]
-
-    def other_factor_series(self) -> list[Series]:
-        """Return the latency by replication factor of each kind of write that `paired_series` leaves out."""
-        if not self.includes("replicas"):
-            return []
-        lines = _lines_by_work(self.writes[1:], list(map(Setup, self.replicas))).values()
-        possible_lines = [tuple(case for case in line if case.is_possible) for line in lines]
-        return [Series("replicas", Metric.P50, cases) for cases in possible_lines if len(cases) > 1]
 
     def counted_cases(self) -> list[Case]:
         """Return the cases whose messages, bytes and fsyncs are counted."""
@@ -171,11 +116,8 @@ class Plan:
             "followers": _sweep_followers(self),
             "fsync": _sweep_fsyncs(self),
             "reads": _sweep_reads(self),
-            "mixes": _sweep_mixes(self),
             "batches": _sweep_batches(self),
             "values": _sweep_values(self),
-            "open_loop": _sweep_rates(self),
-            "transport": _sweep_transports(self),
         }
         included = {topic: topics[topic] for topic in SWEPT_TOPICS if self.includes(topic)}
         varied = {topic: sweeps for topic, sweeps in included.items() if len(sweeps[0].ticks) > 1 and sweeps[0].lines}
@@ -214,11 +156,6 @@ def _setups_by_replicas(plan: Plan) -> dict[str, Setup]:
     return {format_replicas(replicas): Setup(replicas) for replicas in plan.replicas}
 
 
-def _caller_ticks(plan: Plan) -> list[str]:
-    """Return the labels of an axis over the numbers of callers."""
-    return list(map(format_callers, plan.callers))
-
-
 def _minimum_line(setups: Sequence[Setup]) -> dict[str, list[Case]]:
     """Return the `Sweep.minimums` for a put in each of these setups."""
     return {"theoretical minimum": [Case(Work.PUT, setup) for setup in setups]}
@@ -239,14 +176,12 @@ def _list_combined_requests(plan: Plan) -> dict[str, Case]:
     """Return, by label, the requests that the user named by options other than `--service`."""
     requests = {
         "--consistency": {work.value: Case(work) for work in plan.reads},
-        "--mix": {work.value: Case(work) for work in plan.mixes},
         "--batch": {f"batch of {size:,}": Case(Work.PUT, batch=size) for size in plan.batches if size > 1},
         "--value-size": {
             f"put of {format_size(size)}": Case(Work.PUT, value_bytes=size)
             for size in plan.value_sizes
             if size != VALUE_BYTES
         },
-        "--rate": {f"put at {rate:,}/s": Case(Work.PUT, rate_per_s=rate) for rate in plan.rates_per_s},
     }
     given = (cases for option, cases in requests.items() if option in plan.combined_options)
     return {label: case for cases in given for label, case in cases.items()}
@@ -289,10 +224,9 @@ def _sweep_replicas(plan: Plan) -> list[Sweep]:
     setups = _setups_by_replicas(plan)
     latencies = _lines_by_work(plan.writes, list(setups.values()))
     throughputs = _build_lines(setups, plan.callers, lambda setup, callers: Case(Work.PUT, setup, callers))
-    return [
-        Sweep("Median latency of one caller", list(setups), latencies, minimums=_minimum_line([*setups.values()])),
-        Sweep("Puts per second", _caller_ticks(plan), throughputs, Metric.THROUGHPUT),
-    ]
+    latency = Sweep("Median latency of one caller", list(setups), latencies, minimums=_minimum_line([*setups.values()]))
+    throughput = Sweep("Puts per second", list(map(format_callers, plan.callers)), throughputs, Metric.THROUGHPUT)
+    return [latency] if plan.is_quick else [latency, throughput]
 
 
 def _sweep_delays(title: str, works: Sequence[Work], setups: Mapping[float, Setup]) -> Sweep:
@@ -312,6 +246,8 @@ def _sweep_rtts(plan: Plan) -> list[Sweep]:
     """Return the latency by round trip: once for each kind of write, and once for each replication factor."""
     setups = {rtt_ms: Setup(rtt_ms=rtt_ms) for rtt_ms in plan.rtts_ms}
     by_service = _sweep_delays("Median latency by the round trip between nodes", plan.writes, setups)
+    if plan.is_quick:
+        return [by_service]
     lines = _build_lines(
         _setups_by_replicas(plan), plan.rtts_ms, lambda setup, rtt_ms: Case(Work.PUT, replace(setup, rtt_ms=rtt_ms))
     )
@@ -333,17 +269,6 @@ def _sweep_reads(plan: Plan) -> list[Sweep]:
     return [Sweep(title, ticks, _lines_by_work(plan.reads, setups), positions=plan.rtts_ms, minimums=minimums)]
 
 
-def _sweep_mixes(plan: Plan) -> list[Sweep]:
-    """Return the throughput and the p99 of each YCSB mix, with uniform and with Zipfian keys."""
-    mixes = {work.value: work for work in plan.mixes}
-    lines = _build_lines(mixes, (False, True), lambda work, skew: Case(work, callers=MANY_CALLERS, is_zipfian=skew))
-    ticks = ["uniform keys", "Zipfian keys"]
-    return [
-        Sweep(f"Operations per second of {MANY_CALLERS} callers", ticks, lines, Metric.THROUGHPUT),
-        Sweep("99th percentile of their latency", ticks, lines, Metric.P99),
-    ]
-
-
 def _sweep_zones(plan: Plan) -> list[Sweep]:
     """Return the latency of each kind of write with none, one and both of the followers far away."""
     setups = list(plan.zone_layouts.values())
@@ -354,8 +279,9 @@ def _sweep_zones(plan: Plan) -> list[Sweep]:
 
 def _sweep_followers(plan: Plan) -> list[Sweep]:
     """Return the latency of each kind of write with healthy, slow and dead followers."""
-    lines = _lines_by_work(plan.writes, [Setup(followers=followers) for followers in Followers])
-    return [Sweep("Median latency by the condition of the two followers", list(map(str, Followers)), lines)]
+    conditions = [followers for followers in Followers if not (plan.is_quick and followers is Followers.ONE_DEAD)]
+    lines = _lines_by_work(plan.writes, [Setup(followers=followers) for followers in conditions])
+    return [Sweep("Median latency by the condition of the two followers", list(map(str, conditions)), lines)]
 
 
 def _sweep_batches(plan: Plan) -> list[Sweep]:
@@ -370,21 +296,3 @@ def _sweep_values(plan: Plan) -> list[Sweep]:
     setups = _setups_by_replicas(plan)
     lines = _build_lines(setups, plan.value_sizes, lambda setup, size: Case(Work.PUT, setup, value_bytes=size))
     return [Sweep("Median latency of a put, by value size", list(map(format_size, plan.value_sizes)), lines)]
-
-
-def _sweep_rates(plan: Plan) -> list[Sweep]:
-    """Return the median and the p99 of an open loop by arrival rate, without delay and with the longest round trip."""
-    setups = {f"{rtt_ms:g} ms round trip": Setup(rtt_ms=rtt_ms) for rtt_ms in (0.0, plan.rtts_ms[-1])}
-    lines = _build_lines(setups, plan.rates_per_s, lambda setup, rate: Case(Work.PUT, setup, rate_per_s=rate))
-    ticks = [f"{rate:,}/s" for rate in plan.rates_per_s]
-    return [
-        Sweep("Median latency of puts, by arrival rate", ticks, lines, is_logarithmic=True),
-        Sweep("99th percentile of the same", ticks, lines, Metric.P99, is_logarithmic=True),
-    ]
-
-
-def _sweep_transports(plan: Plan) -> list[Sweep]:
-    """Return the throughput of puts by callers, for each transport between the nodes."""
-    setups = {transport: Setup(BASE_REPLICAS, transport) for transport in TRANSPORTS}
-    lines = _build_lines(setups, plan.callers, lambda setup, callers: Case(Work.PUT, setup, callers))
-    return [Sweep("Puts per second", _caller_ticks(plan), lines, Metric.THROUGHPUT)]

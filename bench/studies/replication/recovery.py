@@ -16,6 +16,8 @@ import tempfile
 import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
+from itertools import batched, pairwise
 from typing import NamedTuple
 
 from tenfold.bench.harness.cluster import FILL_BATCH, KEY_BYTES, BenchCluster, RandomData
@@ -33,6 +35,8 @@ from tenfold.proto.gen.node_pb2 import StatusReply
 
 SIZES_MIB = (10, 100)
 QUICK_SIZES_MIB = (2, 20)
+LIMITS_MIB_PER_S = (None, 16, 4, 1)
+"""The bandwidths of the lost replica's links. None is no limit."""
 PAIR_BYTES = KIB
 CALLERS = 4
 PUTS_PER_S = 100
@@ -100,6 +104,23 @@ class Recovery(NamedTuple):
         }
 
 
+class NarrowRebuild(NamedTuple):
+    """The rebuilds of an idle cluster's replica at one bandwidth."""
+
+    data_mib: int
+    limit_mib_per_s: int | None
+    rebuild_ms: Figure
+
+    @property
+    def minimum_ms(self) -> float | None:
+        """The time in which the link carries the data."""
+        return 1000 * self.data_mib / self.limit_mib_per_s if self.limit_mib_per_s else None
+
+    def to_document(self) -> dict[str, object]:
+        figures = {"rebuild_ms": round(self.rebuild_ms.median, 3), "rounds_rebuild_ms": self.rebuild_ms.to_document()}
+        return self._asdict() | figures | {"minimum_ms": self.minimum_ms}
+
+
 def _latencies(phase: Phase) -> dict[str, float]:
     quantiles = {"p50_ms": 0.5, "p99_ms": 0.99, "max_ms": 1.0}
     return {name: round(phase.latency_ms(quantile), 3) for name, quantile in quantiles.items()}
@@ -108,27 +129,46 @@ def _latencies(phase: Phase) -> dict[str, float]:
 async def measure_recovery(sizes_mib: Sequence[int], rounds: int) -> list[Recovery]:
     """Grow one cluster through the ascending sizes, and rebuild a replica `rounds` times at each."""
     results = []
-    stored_pairs = 0
     async with BenchCluster(BASE_REPLICAS, BASE_REPLICAS, shards=1) as cluster:
-        for size_mib in sizes_mib:
+        for stored_mib, size_mib in pairwise([0, *sizes_mib]):
             note(f"bench: rebuilding a replica of {size_mib} MiB")
-            while count := min(FILL_BATCH, size_mib * MIB // PAIR_BYTES - stored_pairs):
-                await cluster.put_all(
-                    [(os.urandom(KEY_BYTES), os.urandom(PAIR_BYTES - KEY_BYTES)) for _ in range(count)]
-                )
-                stored_pairs += count
-            await asyncio.sleep(COMPACTION_DELAY_S)  # Until then, the nodes only seem to be settled.
+            await _fill(cluster, size_mib - stored_mib)
             results.append(Recovery(size_mib, [await _measure_round(cluster, size_mib) for _ in range(rounds)]))
     return results
+
+
+async def measure_narrow_rebuilds(size_mib: int, rounds: int) -> list[NarrowRebuild]:
+    """Rebuild a replica at each of `LIMITS_MIB_PER_S`, in turns."""
+    note(f"bench: rebuilding a replica of {size_mib} MiB over narrow links")
+    times_ms: dict[int | None, list[float]] = {limit: [] for limit in LIMITS_MIB_PER_S}
+    async with BenchCluster(BASE_REPLICAS, BASE_REPLICAS, shards=1) as cluster:
+        await _fill(cluster, size_mib)
+        for limit in LIMITS_MIB_PER_S * rounds:
+            await _wait_until_settled(cluster)
+            times_ms[limit].append(1000 * await _time_idle_rebuild(cluster, limit))
+    return [NarrowRebuild(size_mib, limit, Figure.of(times)) for limit, times in times_ms.items()]
+
+
+async def _fill(cluster: BenchCluster, size_mib: int) -> None:
+    for batch in batched(range(size_mib * MIB // PAIR_BYTES), FILL_BATCH, strict=False):
+        await cluster.put_all([(os.urandom(KEY_BYTES), os.urandom(PAIR_BYTES - KEY_BYTES)) for _ in batch])
+    await asyncio.sleep(COMPACTION_DELAY_S)  # Until then, the nodes only seem to be settled.
+
+
+async def _time_idle_rebuild(cluster: BenchCluster, limit_mib_per_s: int | None = None) -> float:
+    follower = await _find_follower(cluster)
+    faults = cluster.local.faults
+    async with faults.bandwidth(follower, limit=limit_mib_per_s * MIB) if limit_mib_per_s else nullcontext():
+        await _wipe(cluster, follower)
+        started = time.perf_counter()
+        await _wait_until_rebuilt(cluster, follower)
+        return time.perf_counter() - started
 
 
 async def _measure_round(cluster: BenchCluster, size_mib: int) -> Rebuild:
     await _wait_until_settled(cluster)
     copy_s = await asyncio.to_thread(time_copy, size_mib)
-    follower = await _wipe_a_follower(cluster)
-    started = time.perf_counter()
-    await _wait_until_rebuilt(cluster, follower)
-    idle_s = time.perf_counter() - started
+    idle_s = await _time_idle_rebuild(cluster)
 
     await _wait_until_settled(cluster)
     put = RandomData(seed=1).put_operation(cluster.client.kv.put)
@@ -137,7 +177,8 @@ async def _measure_round(cluster: BenchCluster, size_mib: int) -> Rebuild:
     try:
         healthy = await generator.start_phase("healthy", HEALTHY_S)
         await generator.start_phase("down")
-        follower = await _wipe_a_follower(cluster)
+        follower = await _find_follower(cluster)
+        await _wipe(cluster, follower)
         rebuilding = await generator.start_phase("rebuilding")
         await _wait_until_rebuilt(cluster, follower)
     finally:
@@ -152,12 +193,16 @@ async def _wait_until_settled(cluster: BenchCluster) -> None:
     await asyncio.to_thread(os.sync)  # Otherwise a put's fsync waits for the files that were just written or deleted.
 
 
-async def _wipe_a_follower(cluster: BenchCluster) -> str:
-    """Delete the disk of a node that leads no shard, start the node again, and return its name."""
+async def _find_follower(cluster: BenchCluster) -> str:
+    """Return a node that leads no shard."""
     leaders = await cluster.local.wait_ready()
-    follower = next(node for node in cluster.local.nodes if node not in leaders.values())
-    async with injected(cluster.local, "wipe", follower):
-        return follower
+    return next(node for node in cluster.local.nodes if node not in leaders.values())
+
+
+async def _wipe(cluster: BenchCluster, node: str) -> None:
+    """Delete a node's disk, and start the node again."""
+    async with injected(cluster.local, "wipe", node):
+        pass
 
 
 async def _wait_until_rebuilt(cluster: BenchCluster, node: str) -> None:

@@ -1,24 +1,24 @@
 """The figures of a run, each with its spread over the rounds, and their comparison with the theoretical minimum."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass, field, replace
-from itertools import pairwise
+from dataclasses import asdict, dataclass, field
 from typing import NamedTuple
 
 from tenfold.bench.harness.load import Phase
-from tenfold.bench.harness.ratios import Figure, Ratio, paired_ratio
+from tenfold.bench.harness.ratios import Figure, Ratio, differ_in_pairs, paired_ratio
 from tenfold.bench.studies.replication.cases import Case, Setup, Work
 from tenfold.bench.studies.replication.counts import Counts
 from tenfold.bench.studies.replication.follower_faults import FaultResult
-from tenfold.bench.studies.replication.freshness import FreshnessCurve
 from tenfold.bench.studies.replication.modes import ModeResult
-from tenfold.bench.studies.replication.plan import Metric, Plan, Series
-from tenfold.bench.studies.replication.recovery import Recovery
+from tenfold.bench.studies.replication.plan import Metric, Plan
+from tenfold.bench.studies.replication.recovery import NarrowRebuild, Recovery
 
 TOLERANCE_SHARE = 0.2
 TOLERANCE_MS = 3.0
 """A latency is as expected if it is within TOLERANCE_SHARE or TOLERANCE_MS of the expected one."""
 TOO_NOISY = "too noisy to tell"
+FIXED_SETTINGS = {"rate_per_s": None, "zipfian": False, "transport": "grpc"}
+"""Kept runs have these settings, and `bench diff` matches points by all of them."""
 
 
 class Check(NamedTuple):
@@ -32,7 +32,7 @@ class Check(NamedTuple):
     undelayed_ms: float
     measured_ms: float
     is_within_noise: bool
-    """Whether the measured figure does not clearly differ from the expected one. See `Figure.differs_from`."""
+    """Whether the measured figure does not clearly differ from the expected one."""
 
     @property
     def expected_ms(self) -> float:
@@ -76,12 +76,6 @@ def _values(phases: Sequence[Phase], metric: Metric) -> list[float]:
     return [phase.latency_ms(0.5 if metric is Metric.P50 else 0.99) for phase in phases]
 
 
-def compare_neighbours(series: Series, rounds: Mapping[Case, Sequence[Phase]]) -> dict[tuple[Setup, Setup], Ratio]:
-    """Return the ratio of each case to the one before it, by their setups, the earlier one first."""
-    values = {case.setup: _values(rounds[case], series.metric) for case in series.cases}
-    return {(baseline, setup): paired_ratio(values[setup], values[baseline]) for baseline, setup in pairwise(values)}
-
-
 @dataclass(frozen=True, slots=True)
 class Results:
     """The rounds of each case of `plan`. `disk_fsync_ms` is the time of an fsync on this host."""
@@ -89,30 +83,25 @@ class Results:
     plan: Plan
     rounds: Mapping[Case, Sequence[Phase]]
     disk_fsync_ms: float
-    paired_rounds: Mapping[Series, Mapping[Case, Sequence[Phase]]] = field(default_factory=dict)
-    """The rounds of `Plan.paired_series` and `Plan.other_factor_series`."""
     counts: Mapping[Case, Counts] = field(default_factory=dict)
     modes: Sequence[ModeResult] = ()
-    freshness: Sequence[FreshnessCurve] = ()
     follower_faults: Sequence[FaultResult] = ()
     recovery: Sequence[Recovery] = ()
+    bandwidth: Sequence[NarrowRebuild] = ()
 
     def figure(self, case: Case, metric: Metric = Metric.P50) -> Figure:
         """Return a latency in milliseconds, or a throughput in operations per second."""
         return Figure.of(_values(self.rounds[case], metric))
 
-    def for_topic(self, topic: str) -> Results:
-        """Return the results that a topic's charts show: its paired rounds replace the other rounds of their cases."""
-        rounds = dict(self.rounds)
-        for series, series_rounds in self.paired_rounds.items():
-            if series.topic == topic:
-                rounds |= series_rounds
-        return replace(self, rounds=rounds)
+    def ratio(self, case: Case, baseline: Case, metric: Metric = Metric.P50) -> Ratio:
+        """Compare two cases round by round."""
+        return paired_ratio(_values(self.rounds[case], metric), _values(self.rounds[baseline], metric))
 
-    def ratios(self, topic: str, metric: Metric) -> dict[tuple[Setup, Setup], Ratio]:
-        """Return the ratios of one of `Plan.paired_series`, as `compare_neighbours` does."""
-        (series,) = (series for series in self.plan.paired_series() if (series.topic, series.metric) == (topic, metric))
-        return compare_neighbours(series, self.paired_rounds[series])
+    def differ(self, case: Case, baseline: Case, metric: Metric = Metric.P50) -> bool:
+        """Return whether two cases differ beyond the noise. Light and heavy cases do not share their rounds."""
+        if case.is_heavy != baseline.is_heavy:
+            return self.figure(case, metric).differs_from(self.figure(baseline, metric))
+        return differ_in_pairs(_values(self.rounds[case], metric), _values(self.rounds[baseline], metric))
 
     def check(self, case: Case) -> Check:
         """Check whether the injected delay of a case raises its latency by as much as theory predicts.
@@ -122,8 +111,8 @@ class Results:
         minimum_ms = case.minimum_ms(disk_fsync_ms=0.0)  # The real fsyncs are already part of `undelayed`.
         undelayed = self.figure(case.without_faults)
         measured = self.figure(case)
-        expected = Figure(*(latency_ms + minimum_ms for latency_ms in undelayed))
-        is_within_noise = not measured.differs_from(expected)
+        expected_ms = [latency_ms + minimum_ms for latency_ms in _values(self.rounds[case.without_faults], Metric.P50)]
+        is_within_noise = not differ_in_pairs(_values(self.rounds[case], Metric.P50), expected_ms)
         return Check(case, minimum_ms, undelayed.median, measured.median, is_within_noise)
 
     def checks(self) -> list[Check]:
@@ -138,25 +127,22 @@ class Results:
 
     def count_failures(self) -> int:
         """Return the number of failed requests in all rounds of all cases."""
-        all_rounds = [self.rounds, *self.paired_rounds.values()]
-        phases = [phase for rounds in all_rounds for case_rounds in rounds.values() for phase in case_rounds]
+        phases = [phase for case_rounds in self.rounds.values() for phase in case_rounds]
         return sum(phase.failures.total() for phase in phases) + sum(size.failures for size in self.recovery)
 
     def to_row(self, case: Case) -> dict[str, object]:
         """Return the JSON of one case: its settings, the totals of its rounds, and their spread.
 
-        `factor` is the number of replicas. `callers` is None for an open loop, `rate_per_s` for a closed one, and
-        `value_bytes` for blobs, which have a fixed size.
+        `factor` is the number of replicas. `value_bytes` is None for blobs, which have a fixed size.
         """
         settings = asdict(case.setup)
         is_blob = case.work in (Work.BLOB_COPIES, Work.BLOB_CODED)
         return {
             "factor": settings.pop("replicas"),
             "work": case.work_name,
-            "callers": None if case.rate_per_s else case.callers,
-            "rate_per_s": case.rate_per_s or None,
+            "callers": case.callers,
             "value_bytes": None if is_blob else case.value_bytes,
-            "zipfian": case.is_zipfian,
+            **FIXED_SETTINGS,
             **settings,
             **Phase.total(self.rounds[case]).to_document(),
             "rounds_p50_ms": self.figure(case).to_document(),

@@ -23,10 +23,8 @@ SETTINGS = MappingProxyType(
         "--rtt": _Setting("rtt", lambda plan: plan.rtts_ms, lambda case: [case.setup.rtt_ms, case.setup.far_rtt_ms]),
         "--fsync": _Setting("fsync", lambda plan: plan.fsyncs_ms, lambda case: [case.setup.fsync_ms]),
         "--consistency": _Setting("reads", lambda plan: plan.reads, lambda case: [case.work]),
-        "--mix": _Setting("mixes", lambda plan: plan.mixes, lambda case: [case.work]),
         "--batch": _Setting("batches", lambda plan: plan.batches, lambda case: [case.batch]),
         "--value-size": _Setting("values", lambda plan: plan.value_sizes, lambda case: [case.value_bytes]),
-        "--rate": _Setting("open_loop", lambda plan: plan.rates_per_s, lambda case: [case.rate_per_s]),
         "--service": _Setting("replicas", lambda plan: plan.writes, lambda case: [case.work]),
     }
 )

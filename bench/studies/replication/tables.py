@@ -3,9 +3,8 @@
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from tenfold.bench.harness.text import format_ms, format_replicas
+from tenfold.bench.harness.text import format_ms, format_range_ms, format_replicas
 from tenfold.bench.studies.replication.findings import describe_anomalies
-from tenfold.bench.studies.replication.freshness import DELAYS_MS
 from tenfold.bench.studies.replication.modes import LeaderFault
 from tenfold.bench.studies.replication.plan import format_callers
 from tenfold.bench.studies.replication.results import Results
@@ -32,11 +31,16 @@ def tabulate_counts(results: Results) -> Figures:
     return Figures("Per put, on all nodes together", ["", "Raft messages", "their bytes", "fsyncs"], rows)
 
 
-def tabulate_freshness(results: Results) -> Figures:
+def tabulate_bandwidth(results: Results) -> Figures:
     rows = [
-        [curve.label, *(f"{point.fresh} of {point.reads}" for point in curve.points)] for curve in results.freshness
+        [
+            f"{row.limit_mib_per_s} MiB/s" if row.limit_mib_per_s else "no limit",
+            f"{format_ms(row.rebuild_ms.median)} ({format_range_ms(row.rebuild_ms).removesuffix(' ms')})",
+            format_ms(row.minimum_ms) if row.minimum_ms else "-",
+        ]
+        for row in results.bandwidth
     ]
-    return Figures("Fresh reads, by the time since the write", ["", *(f"from {ms} ms" for ms in DELAYS_MS)], rows)
+    return Figures(f"{results.bandwidth[0].data_mib} MiB, by the bandwidth", ["", "rebuild", "size ÷ bandwidth"], rows)
 
 
 def tabulate_modes(results: Results) -> Figures:

@@ -3,10 +3,11 @@
 The cluster has one node per replica and a single shard, so "the leader" and "a follower" each name one node. An
 extension's service may elect its own leader, which may be another node.
 
-A setup is a cluster's size and transport, with the faults to inject. A case is one load on one setup.
+A setup is a cluster's size, with the faults to inject. A case is one load on one setup.
 """
 
 import os
+import random
 from collections.abc import AsyncIterator, Collection
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from functools import partial
@@ -15,13 +16,12 @@ from typing import ClassVar, Protocol, cast
 from msgspec.structs import replace
 
 from tenfold.bench.harness.additions import from_extensions
-from tenfold.bench.harness.cluster import BenchCluster, RandomData
-from tenfold.bench.harness.drivers.distributions import Distribution
+from tenfold.bench.harness.cluster import FILL_BATCH, VALUE_BYTES, BenchCluster, Pair, RandomData
+from tenfold.bench.harness.drivers import WrongDataError
 from tenfold.bench.harness.drivers.workloads import WORKLOADS, Load, default_load
 from tenfold.bench.harness.faults import injected
 from tenfold.bench.harness.load import Operation
 from tenfold.bench.studies.replication.cases import (
-    READ_SHARES,
     READS,
     SLOW_FOLLOWER_MS,
     Case,
@@ -30,7 +30,6 @@ from tenfold.bench.studies.replication.cases import (
     Work,
     erasure_code,
 )
-from tenfold.bench.studies.replication.checked_keys import CheckedKeys
 from tenfold.client.kv import Consistency
 from tenfold.cluster.formats.chunks import BLOCK_BYTES
 
@@ -93,7 +92,7 @@ class Testbed:
         self.cluster = cluster
         self._client = cluster.client
         self._data = RandomData(seed=1)
-        self._keys = CheckedKeys(cluster)
+        self._stored: list[Pair] = []  # what the reads must return
         self._loads: dict[Work, Load] = {}
         self._writers = {writer.work: writer(cluster) for writer in WRITERS.values()}
 
@@ -102,8 +101,10 @@ class Testbed:
         self._loads = {work: load for work, load in _plan_loads(len(self.cluster.local.nodes)).items() if work in works}
         for load in self._loads.values():
             await WORKLOADS[load.service](self._client, load).prepare()
-        if any(work in READ_LEVELS or work in READ_SHARES for work in works):
-            await self._keys.prepare()
+        if READ_LEVELS.keys() & works:
+            self._stored = [(self._data.next_key(), os.urandom(VALUE_BYTES)) for _ in range(FILL_BATCH)]
+            await self.cluster.put_all(self._stored)
+            await self.cluster.wait_until_caught_up()  # Even a stale read must then find every key.
         for work in self._writers.keys() & works:
             await self._writers[work].prepare()
 
@@ -119,15 +120,20 @@ class Testbed:
             return self._data.batch_operation(self.cluster.put_all, case.batch)
         if case.work is Work.PUT or case.work in self._writers:
             return partial(self._insert, case.work, os.urandom(case.value_bytes))
-        distribution = Distribution.ZIPF if case.is_zipfian else Distribution.UNIFORM
         if case.work in READ_LEVELS:
-            return self._keys.operation(1.0, distribution, READ_LEVELS[case.work])
-        if case.work in READ_SHARES:
-            return self._keys.operation(READ_SHARES[case.work], distribution)
+            return partial(self._read, READ_LEVELS[case.work])
         load = self._loads[case.work]
         if load.service != "blob":
             load = replace(load, value_bytes=case.value_bytes)
         return WORKLOADS[load.service](self._client, load).operation
+
+    async def _read(self, consistency: Consistency) -> int:
+        """Read a random key. Raises WrongDataError unless that returns its value."""
+        key, value = random.choice(self._stored)
+        entry = await self._client.kv.get(key, consistency=consistency)
+        if entry is None or entry.value != value:
+            raise WrongDataError(f"a {consistency} read of {key!r} returned {'another value' if entry else 'nothing'}")
+        return 1
 
     async def _insert(self, work: Work, value: bytes) -> int:
         """Write a new key, or a new record of an extension's service."""
@@ -203,7 +209,7 @@ class Testbed:
 @asynccontextmanager
 async def open_testbed(setup: Setup, works: Collection[Work]) -> AsyncIterator[Testbed]:
     """Start the cluster of `setup` without its faults, and prepare it for `works`."""
-    async with BenchCluster(setup.replicas, setup.replicas, shards=1, transport=setup.transport) as cluster:
+    async with BenchCluster(setup.replicas, setup.replicas, shards=1) as cluster:
         testbed = Testbed(cluster)
         try:
             await testbed.prepare(works)

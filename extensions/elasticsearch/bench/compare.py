@@ -217,9 +217,9 @@ async def _wait_until_idle(usage: ProcessUsage) -> None:
     """Wait until the nodes hardly use the CPU, but for at most `IDLE_WAIT_S_MAX`."""
     gives_up_at = perf_counter() + IDLE_WAIT_S_MAX
     while perf_counter() < gives_up_at:
-        cpu_before_s = usage.exact_cpu_seconds()
+        cpu_before_s = usage.cpu_seconds()
         await asyncio.sleep(IDLE_POLL_S)
-        if usage.exact_cpu_seconds() - cpu_before_s < IDLE_CORE_SHARE * IDLE_POLL_S:
+        if usage.cpu_seconds() - cpu_before_s < IDLE_CORE_SHARE * IDLE_POLL_S:
             return
 
 

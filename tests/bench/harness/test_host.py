@@ -1,16 +1,21 @@
 """A benchmark warns if other programs keep the host busy, and only then."""
 
 import json
+import os
+import tempfile
 
 import pytest
 
+from tenfold import compose
+from tenfold.bench.harness import data_disk
 from tenfold.bench.harness.folders import read_run
 from tenfold.bench.harness.host import WINDOWS_MAX, check_host
 from tenfold.bench.harness.report import Report
 from tenfold.bench.studies.diff.differences import compare_runs
+from tenfold.bench.studies.replication import command as replication
 from tenfold.chaos.base.report.document import Document
 from tenfold.chaos.base.report.page import Heading
-from tenfold.client.cli.output import Output
+from tenfold.client.cli.output import Output, run_app
 from tests.bench.busy_host import set_other_programs
 
 WARNING = "other programs took 90%"
@@ -41,3 +46,29 @@ def test_a_busy_host_is_named_in_every_form_of_the_report(
     texts = [notes, " ".join(compare_runs(run, run).warnings)]
     texts += [(tmp_path / name).read_text() for name in ("trial.txt", "trial.html")]
     assert [WARNING in text for text in texts] == [warns] * 4
+
+
+@pytest.fixture
+def temporary_folder_in_memory(monkeypatch):
+    monkeypatch.setenv("TMPDIR", "/dev/shm")
+    monkeypatch.setattr(tempfile, "tempdir", "/dev/shm")
+
+
+@pytest.mark.long
+def test_a_benchmark_moves_its_data_out_of_memory(temporary_folder_in_memory, monkeypatch, tmp_path):
+    folders = []
+
+    async def run_plan(plan):
+        folders.extend([tempfile.gettempdir(), os.environ["TMPDIR"]])
+        raise replication.WrongDataError("enough")
+
+    monkeypatch.setattr(replication, "run_plan", run_plan)
+    arguments = ["bench", "replication", "--quick", "--out", str(tmp_path)]
+    assert run_app(compose(arguments), arguments) == 1
+    assert folders == [data_disk.LASTING_FOLDER] * 2 and tempfile.gettempdir() == "/dev/shm"
+
+
+def test_data_that_stayed_in_memory_is_recorded_with_a_warning(temporary_folder_in_memory, tmp_path):
+    Report("trial", {"rate": 1}, []).publish(Output(json_wanted=True), tmp_path)
+    assert read_run(tmp_path / "trial.json").description.machine["file_system"] == "tmpfs"
+    assert "the data was on a tmpfs" in (tmp_path / "trial.txt").read_text()

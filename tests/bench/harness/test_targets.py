@@ -199,9 +199,9 @@ def test_a_kafka_error_is_not_measured_as_a_delivery(monkeypatch, delivery_error
 async def test_idle_clusters_are_compared_with_the_idle_process_of_the_same_window(monkeypatch):
     cluster = MagicMock()
     cluster.__aenter__.return_value = cluster
-    cluster.usage().exact_cpu_seconds.side_effect = [0, 0, 6, 4]  # Both transports, before and after the window.
+    cluster.usage().cpu_seconds.side_effect = [0, 0, 6, 4]  # Both transports, before and after the window.
     process_usage = MagicMock()
-    process_usage.exact_cpu_seconds.side_effect = [1, 3]
+    process_usage.cpu_seconds.side_effect = [1, 3]
     monkeypatch.setattr(resources, "BenchCluster", lambda **_: cluster)
     monkeypatch.setattr(resources, "IdleProcess", MagicMock)
     monkeypatch.setattr(resources, "ProcessUsage", lambda pids: process_usage)
@@ -212,4 +212,4 @@ async def test_idle_clusters_are_compared_with_the_idle_process_of_the_same_wind
 
 def test_the_exact_cpu_time_is_that_of_the_process_clock():
     usage = ProcessUsage([os.getpid()])
-    assert time.process_time() <= usage.exact_cpu_seconds() <= time.process_time()
+    assert time.process_time() <= usage.cpu_seconds() <= time.process_time()

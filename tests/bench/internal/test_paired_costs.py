@@ -54,9 +54,7 @@ async def test_the_first_turn_waits_until_the_side_that_started_last_is_idle(mon
         return {}
 
     monkeypatch.setattr(load, "IDLE_WINDOW_S", 0.001)
-    monkeypatch.setattr(
-        load, "ProcessUsage", lambda pids: SimpleNamespace(exact_cpu_seconds=partial(read_cpu_s, *pids))
-    )
+    monkeypatch.setattr(load, "ProcessUsage", lambda pids: SimpleNamespace(cpu_seconds=partial(read_cpu_s, *pids)))
     await alternate([SimpleNamespace(name=pid, pids=[pid], take_turn=take_turn) for pid in cpu_s], TURN_S)
     assert readings_at_turns[0] == 6, "two windows were busy, and the third was idle"
 

@@ -79,10 +79,10 @@ class Trial:
         usage = ProcessUsage(pids)
         has_ended = asyncio.Event()
         polling = asyncio.create_task(self._poll_statuses(has_ended))
-        cpu_before_s = usage.exact_cpu_seconds()
+        cpu_before_s = usage.cpu_seconds()
         try:
             yield
-            cpu_s = usage.exact_cpu_seconds() - cpu_before_s
+            cpu_s = usage.cpu_seconds() - cpu_before_s
         finally:
             has_ended.set()
             statuses = await polling

@@ -59,11 +59,11 @@ async def compare_idle_cpu(rounds: int, seconds: float) -> list[Comparison]:
 
 async def _measure_cpu_percentages(usages: Mapping[str, ProcessUsage], seconds: float) -> Figures:
     """Wait for `seconds`, and return the percentage of one core that each group of processes used meanwhile."""
-    before_s = {name: usage.exact_cpu_seconds() for name, usage in usages.items()}
+    before_s = {name: usage.cpu_seconds() for name, usage in usages.items()}
     started_at = time.perf_counter()
     await asyncio.sleep(seconds)
     elapsed_s = time.perf_counter() - started_at
-    return {name: 100 * (usage.exact_cpu_seconds() - before_s[name]) / elapsed_s for name, usage in usages.items()}
+    return {name: 100 * (usage.cpu_seconds() - before_s[name]) / elapsed_s for name, usage in usages.items()}
 
 
 async def measure_memory() -> Target:

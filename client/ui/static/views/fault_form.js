@@ -103,10 +103,10 @@ function choicesFor({ name, type }, nodes) {
 
 function settingFields(nodes) {
   return store.setup.faults[form.kind].fields.map((parameter) => {
-    const { label, name, type } = parameter;
+    const { label, name, initial } = parameter;
     const choices = choicesFor(parameter, nodes);
     if (choices) return field(label, "select", form.fields, name, {}, options(choices));
-    const placeholder = type === "DURATION" ? "such as 80ms" : "all";
+    const placeholder = initial ? `such as ${initial}` : "all";
     return field(label, "input", form.fields, name, { placeholder, spellcheck: "false" });
   });
 }

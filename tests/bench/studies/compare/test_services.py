@@ -37,10 +37,11 @@ def entry_of(row, values, warning="", peer_cpu=()):
     ("row", "values", "cells"),
     [
         (RATE, [400, 500, 600], ["500/s", "1,000/s", "0.50 (0.40 to 0.60)", "slower"]),
-        (RATE, [1100, 2000, 2100], ["2,000/s", "1,000/s", "2.00 (1.10 to 2.10)", "faster"]),
+        (RATE, [1600, 2000, 2100], ["2,000/s", "1,000/s", "2.00 (1.60 to 2.10)", "faster"]),
+        (RATE, [1100, 2000, 2100], ["2,000/s", "1,000/s", "2.00 (1.10 to 2.10)", "not clearly different"]),
         (RATE, [900, 2000, 2100], ["2,000/s", "1,000/s", "2.00 (0.90 to 2.10)", "not clearly different"]),
         (RATE, [2000, 2000], ["2,000/s", "1,000/s", "2.00 (2.00 to 2.00)", "unknown: too few rounds"]),
-        (LATENCY, [1250, 2000, 4000], ["2,000 ms", "1,000 ms", "0.50 (0.25 to 0.80)", "slower"]),
+        (LATENCY, [1600, 2000, 2500], ["2,000 ms", "1,000 ms", "0.50 (0.40 to 0.62)", "slower"]),
     ],
 )
 def test_a_speed_below_one_is_always_a_loss_and_only_agreeing_rounds_decide(row, values, cells):

@@ -23,7 +23,6 @@ PLAN = Plan(
     fsyncs_ms=(0, 10),
     batches=(1, 100),
     value_sizes=(100, 1024),
-    rates_per_s=(10, 100),
     callers=(1, 64),
     rounds=1,
     seconds=1,
@@ -40,7 +39,7 @@ def test_the_page_draws_every_chart_by_itself(page, tmp_path):
     page.on("request", lambda request: requests.append(request.url))
     page.goto(path.as_uri())
     expect(page.locator("header.verdict")).to_contain_text("a put takes 43.0 ms instead of 3.0 ms")
-    expect(page.locator("header.verdict")).not_to_contain_text(re.compile("rounds|confidence|tolerance"))
+    expect(page.locator("header.verdict")).not_to_contain_text(re.compile("confidence|tolerance"))
     for section in sections:
         card = page.locator("section", has_text=section.question)
         expect(card.locator(".chart:visible, table:visible"), section.question).to_have_count(1)

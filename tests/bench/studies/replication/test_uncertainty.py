@@ -71,18 +71,17 @@ def test_one_setting_needs_no_combination_and_has_the_first_chart(run, page_path
 @pytest.mark.parametrize(
     ("five_ms", "caveat"),
     [
-        ([19.4, 12, 7.7], "no clear difference between 3 replicas and 5 replicas: the ranges are 5.8 to 19.9 ms and"),
-        ([7.7, 12, 21], "Only measuring them in pairs tells 3 replicas from 5 replicas"),
-        ([21, 22, 23], ""),
+        ([19.4, 12, 7.7], "The difference between 3 replicas and 5 replicas is within the noise"),
+        ([8.7, 13.5, 30], ""),
     ],
 )
-def test_the_summary_names_overlapping_rounds_and_the_chart_has_their_ranges(run, page_path, five_ms, caveat):
+def test_the_summary_names_noise_and_the_chart_has_their_ranges(run, page_path, five_ms, caveat):
     run("--only=replicas", "--service=keys")
     plan = replace(run.plan, replicas=(3, 5))
     latencies_ms = {Case(Work.PUT, Setup(3)): [5.8, 9, 19.9], Case(Work.PUT, Setup(5)): five_ms}
     report = build_report(with_latencies(model_results(plan, ideal_ms), latencies_ms), [])
     summary = " ".join(report.to_text(Detail.SCREEN).split())
-    assert caveat in summary and ("the ranges are" in summary) == bool(caveat)
+    assert caveat in summary and ("within the noise" in summary) == bool(caveat)
     report.content.write_page(page_path)
     assert first_chart(page_path)["series"][0]["ranges"][0] == pytest.approx([0, 0.0058, 0.0199])
 
