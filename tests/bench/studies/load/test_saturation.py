@@ -61,7 +61,7 @@ def test_no_cluster_is_said_to_serve_more_than_its_peak(served, phrase):
 
 def test_a_part_of_a_window_without_requests_does_not_widen_the_range_of_latencies():
     samples = [Sample(due=0.5, sent=0.5, ended=0.502), Sample(due=2.5, sent=2.5, ended=2.504)]
-    _, low_ms, high_ms = summarize_step(1, samples, (0.0, 3.0), QUIET, {}).slices["p50_ms"]
+    _, low_ms, high_ms, _ = summarize_step(1, samples, (0.0, 3.0), QUIET, {}).slices["p50_ms"]
     assert (low_ms, high_ms) == pytest.approx((2, 4))
 
 
