@@ -15,7 +15,6 @@ from docs.generate import (
     index,
     limits,
     operations,
-    planted_bugs,
     python_api,
 )
 
@@ -43,7 +42,6 @@ def pages() -> dict[str, str]:
     }
     updates = {
         "README.md": index.update,
-        "internals/planted-bugs.md": planted_bugs.update,
         "../extensions/README.md": extension_list.update,
     }
     for name, update in updates.items():

@@ -42,7 +42,7 @@ def _only_on_real_processes() -> Iterator[str]:
     yield paragraph(
         """[`tenfold sim run --workload SERVICE`](../guides/simulator.md#guarantees) checks the guarantees above under
         the same names. The service of `redis` is `cache`. These guarantees and journeys need real processes,
-        as do [some planted bugs](../internals/planted-bugs.md#bugs-that-need-real-processes):"""
+        as do [some planted bugs](../internals/simulator.md#planted-bugs):"""
     )
     rows = [(f"`{name}`", own.needs_processes) for name, own in guarantees_of(HEADINGS_BY_WORKLOAD).items()]
     rows += [

@@ -1,7 +1,7 @@
 """Planted bugs: classic mistakes patched into the production code to test that the checkers find them.
 
 The simulator patches a bug into its own process, and `chaos run --bug` starts real nodes through `planted_node.py`.
-docs/internals/planted-bugs.md lists the bugs.
+`catalogue.py` collects the bugs.
 
 Each function under `@plant` replaces the named production function while its bug is injected, and an `ORIGINAL_`
 constant keeps the real one. The function's name is the bug's name on the command line, so it cannot change. The
