@@ -262,7 +262,7 @@ class Queue(BoundToProcess):
         """Move dead letters back to their source queues and return how many were moved.
 
         With `to`, all messages in `queue` move to that queue instead. They are delivered before messages sent
-        afterwards.
+        afterwards. Messages that are in flight or delayed stay.
         """
         with self._context.within(deadline_s):
             moves = await self._requests.run_to_completion(
@@ -490,7 +490,7 @@ class Queue(BoundToProcess):
     async def extend(
         self, message: Message, *, seconds: float = DEFAULT_VISIBILITY_S, deadline_s: float | None = None
     ) -> bool:
-        """Keep a message hidden for `seconds` from now. Return False if its visibility timeout had already expired."""
+        """Keep a message hidden for `seconds` from now. Return False if it has become visible since its receive."""
         delay_ms = to_milliseconds(seconds, "seconds", low_ms=1)
         with self._transactions.renewals.due_within(delay_ms / 1000 / 2):
             return await self._requests.change_visibility(message, delay_ms, deadline_s, extend=True)
@@ -500,8 +500,8 @@ class Queue(BoundToProcess):
     ) -> bool:
         """Return a message to the queue for redelivery after `delay` seconds, by default the queue's backoff.
 
-        With `tried=False`, this delivery does not count towards `max_receives`. Returns False if the visibility timeout
-        had already expired. If the message came from this client's `consume`, that no longer acknowledges it.
+        With `tried=False`, this delivery does not count towards `max_receives`. Returns False if the message has become
+        visible since its receive. If the message came from this client's `consume`, that no longer acknowledges it.
         """
         delay_ms = optional_ms(delay, "delay")
         check_received(message)

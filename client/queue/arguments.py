@@ -10,6 +10,8 @@ from tenfold.cluster.limits import MESSAGE_BYTES_MAX, RECEIVE_BYTES_MAX
 USE_QUEUE_SETTING = -1
 """As the `delay_ms` of an operation, this selects the queue's own delay, visibility timeout or backoff."""
 PRIORITY_MAX = 9
+BACKOFF_MAX_S = 3600.0
+"""The default limit of the exponential backoff."""
 DEFAULT_VISIBILITY_S = 30.0
 """How long a received message stays hidden from other consumers."""
 

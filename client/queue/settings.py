@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any
 
 from tenfold.client.core.arguments import as_int, as_text, to_milliseconds
-from tenfold.client.queue.arguments import DEFAULT_VISIBILITY_S
+from tenfold.client.queue.arguments import BACKOFF_MAX_S, DEFAULT_VISIBILITY_S
 from tenfold.client.queue.partitions import PartitionRouter
 from tenfold.client.queue.requests import QueueRequests
 from tenfold.client.queue.state import add_partition_state
@@ -17,8 +17,6 @@ from tenfold.client.queue.steps import store_settings
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.proto.gen.queue_pb2 import QueueSettings, QueueState
 
-BACKOFF_MAX_S = 3600
-"""The default limit of the exponential backoff."""
 DELIVERIES_MAX = 1000
 """The highest allowed `max_receives`."""
 QUEUE_LENGTH_MAX = 1 << 40
@@ -138,4 +136,4 @@ class SettingsWriter:
 
 
 def _default_settings() -> QueueSettings:
-    return QueueSettings(visibility_ms=round(DEFAULT_VISIBILITY_S * 1000), backoff_ms_max=BACKOFF_MAX_S * 1000)
+    return QueueSettings(visibility_ms=round(DEFAULT_VISIBILITY_S * 1000), backoff_ms_max=round(BACKOFF_MAX_S * 1000))

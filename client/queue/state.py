@@ -6,7 +6,7 @@ adds these up to one `State`.
 
 from dataclasses import dataclass, replace
 
-from tenfold.client.queue.arguments import DEFAULT_VISIBILITY_S
+from tenfold.client.queue.arguments import BACKOFF_MAX_S, DEFAULT_VISIBILITY_S
 from tenfold.proto.gen.queue_pb2 import QueueState
 
 
@@ -62,7 +62,7 @@ def add_partition_state(state: QueueState, total: State | None) -> State:
         max_receives=settings.receives_max,
         dead_letters=settings.dead or None,
         backoff=_optional_seconds(settings.backoff_ms),
-        backoff_max=settings.backoff_ms_max / 1000,
+        backoff_max=(settings.backoff_ms_max / 1000) if was_created else BACKOFF_MAX_S,
         max_length=settings.length_max or None,
         partitions=max(1, settings.partitions),  # An unpartitioned queue stores 0.
     )

@@ -12,7 +12,7 @@ QueueStore = StoreClient[QueueOp, QueueOpResult, QueueQuery, QueueStates]
 
 
 async def store_settings(store: QueueStore, queue: str, settings: QueueSettings, **fields: Any) -> None:
-    """Run a SET with the further `fields`. It takes several steps if it makes a long queue FIFO."""
+    """Run a SET with the further `fields`. It takes several steps if it converts or deletes many messages."""
     about = settings.SerializeToString()
     result = QueueOpResult(has_more=True)
     while result.has_more:

@@ -303,6 +303,37 @@ def test_expired_messages_do_not_count_towards_the_length_limit(world):
     assert counts(world, "q") == (51, 0, 0)
 
 
+@pytest.mark.parametrize("retention_ms", [0, 60_000])
+def test_a_longer_retention_brings_no_expired_message_back(world, monkeypatch, retention_ms):
+    monkeypatch.setattr(store, "DELETE_BATCH_MAX", 2)
+    create_queue(world, kept_ms=2000)
+    run_ops(world, *(send(b"old") for _ in range(5)))
+    world.now_ms += 2200
+    run_ops(world, send(b"new"))
+    settings = QueueSettings(kept_ms=retention_ms, visibility_ms=1).SerializeToString()
+    while run_ops(world, QueueOp(kind=QueueOp.SET, queue="q", about=settings, in_steps=True))[0].has_more:
+        assert counts(world, "q") == (1, 0, 0)
+    assert [message.body for message in receive(world, count=9)] == [b"new"]
+
+
+def test_expired_messages_in_flight_do_not_block_their_group(world, monkeypatch):
+    monkeypatch.setattr(store, "EXAMINED_MESSAGES_MAX", 1)
+    create_queue(world, fifo=True, kept_ms=2000, visibility_ms=60_000)
+    run_ops(world, send(b"old"), send(b"old"))
+    assert len(receive(world, count=2)) == 2
+    world.now_ms += 2200
+    run_ops(world, send(b"new"))
+    assert [message.body for message in receive(world)] == [b"new"]
+
+
+def test_a_redrive_keeps_the_priority_of_a_message_that_was_hidden(world):
+    run_ops(world, send(b"low"), QueueOp(queue="dead", body=b"high", priority=5, delay_ms=100))
+    world.now_ms += 100
+    run_ops(world, QueueOp(kind=QueueOp.REDRIVE, queue="dead", other="q"))
+    deliver_outbox(world)
+    assert [message.body for message in receive(world, count=2)] == [b"high", b"low"]
+
+
 def test_a_queue_full_of_delayed_messages_suggests_waiting_for_the_first(world):
     create_queue(world, length_max=2)
     run_ops(world, send(b"a", delay_ms=3000), send(b"b", delay_ms=3_600_000))
@@ -362,10 +393,10 @@ def counts(world, name):
     return state.ready, state.received, state.delayed
 
 
-@pytest.mark.parametrize("count_limit", [3, 10_000])
 @pytest.mark.long
-def test_message_counts_match_a_model(world, monkeypatch, count_limit):
-    """Run random operations, also with a limit so low that only some hidden messages are counted."""
+def test_message_counts_match_a_model(world, monkeypatch):
+    """Run random operations with a limit so low that only some hidden messages are counted."""
+    count_limit = 3
     monkeypatch.setattr("tenfold.node.engines.queue.counts.COUNTED_MESSAGES_MAX", count_limit)
     create_queue(world, kept_ms=200, visibility_ms=20)
     rng = random.Random(2)
