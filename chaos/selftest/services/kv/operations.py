@@ -3,7 +3,6 @@
 import itertools
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from functools import partial
 from typing import Any
 
 from tenfold.chaos.selftest.history import Json
@@ -12,7 +11,7 @@ from tenfold.chaos.selftest.sequences.replies import Incomparable
 from tenfold.chaos.selftest.sequences.specified_table import SHORT_TIMERS_S, SpecifiedTable
 from tenfold.chaos.selftest.sequences.table import LONG_S, Role, Table, operation, reply_of
 from tenfold.chaos.selftest.services.kv.specification import KeysSpecification
-from tenfold.chaos.selftest.services.queue.operations import QueueTable
+from tenfold.chaos.selftest.services.queue.operations import ATTRIBUTES, GROUPS, PRIORITY, TIMERS, QueueTable
 from tenfold.client.kv.results import (
     Compare,
     CompareAndDelete,
@@ -361,56 +360,75 @@ class Transactions(QueueTable):
     def _queue(self, side: str) -> str:
         return self._tags[side] + "jobs"
 
-    async def _values(self, side: str) -> object:
-        return {item.key: item.value async for item in self.client.kv.scan(prefix=self._tags[side])}
+    def _names(self) -> Sequence[str]:
+        return list(map(self._queue, SIDES))
 
-    async def contents(self) -> object:
-        return {
-            side: {"keys": await self._values(side), "queue": await self._describe(self._queue(side))} for side in SIDES
-        }
+    def shards(self) -> set[int]:
+        return self._shards_of(*self._names())
 
-    async def remove(self) -> object:
-        deletes = [["delete", side, key, ""] for side in SIDES for key in "ab"]
-        return {
-            "contents": await self.commit(deletes),
-            "drained": await self.drain(),
-            "reply_to_drop": {side: await reply_of(self.client.queue.drop(self._queue(side))) for side in SIDES},
-        }
+    async def contents(self) -> None:
+        await self._read_keys(*(self._tags[side] + key for side in SIDES for key in "ab"))
+        for side in SIDES:
+            await self._describe(self._queue(side))
 
-    async def _commit(self, changes: Json, messages: dict[str, Message], token: str) -> None:
-        async with self.client.transaction(token=token) as transaction:
-            for kind, side, key, value in changes:
-                if kind == "send":
-                    await transaction.send(self._queue(side), expand(value))
-                elif kind == "delete":
-                    await transaction.delete(self._tags[side] + key)
-                elif kind != "ack":
-                    await transaction.put(self._tags[side] + key, expand(value), ttl=None if kind == "put" else LONG_S)
-            for message in messages.values():
-                await transaction.ack(message)
+    async def remove(self) -> None:
+        await self.commit([["delete", side, key, ""] for side in SIDES for key in "ab"])
+        await self.drain()
+        for side in SIDES:
+            await reply_of(self._queues.drop(self._queue(side)))
 
-    @operation(Role.FILLS, 10, changes=_draw_changes, position=recent, token=Maybe(Dice.serial))
-    async def commit(self, changes: Json, position: int = 0, token: int = 0) -> object:
+    @operation(
+        Role.FILLS,
+        10,
+        changes=_draw_changes,
+        position=recent,
+        token=Maybe(Dice.serial),
+        priority=PRIORITY,
+        group=Maybe(GROUPS),
+        delay=Maybe(TIMERS),
+        attributes=ATTRIBUTES,
+    )
+    async def commit(self, changes: Json, position: int = 0, token: int = 0, **of_sends: Any) -> None:
         """An outdated receipt makes one shard refuse, and the other must then discard its part."""
-        acknowledged = [side for kind, side, *_ in changes if kind == "ack" and self._received[side]]
-        messages = {side: count_back(self._received[side], position) for side in acknowledged}
-        call = partial(self._commit, changes, messages, f"{self.prefix}{token}" if token else "")
+        calls: list[tuple[str, tuple[object, ...], dict[str, Any]]] = []
+        for kind, side, key, value in changes:
+            if kind == "send":
+                calls.append((kind, (self._queue(side), self._body(value)), of_sends))
+            elif kind == "delete":
+                calls.append((kind, (self._tags[side] + key,), {}))
+            elif kind != "ack":
+                calls.append(("put", (self._tags[side] + key, expand(value)), {} if kind == "put" else {"ttl": LONG_S}))
+            elif (
+                self._received[side] and (ack := (kind, (count_back(self._received[side], position),), {})) not in calls
+            ):
+                calls.append(ack)
+        name = f"{self.prefix}{next(self._serials)}" if token else ""
+
+        async def run_block() -> None:
+            async with self.client.transaction(token=name) as transaction:
+                for method, positional, keywords in calls:
+                    await getattr(transaction, method)(*positional, **keywords)
+            for side in SIDES:  # A read finishes what a queue has only prepared, before any later message.
+                await self.client.queue.state(self._queue(side))
+
+        async def call() -> None:
+            await self.check("commit", run_block(), calls, token=name)
+
         await (self.idempotent(call) if token else call())
-        return await self.contents()  # It also finishes what a queue has only prepared, before any later message.
+        await self.contents()
 
     @operation(Role.FILLS, 5, changes=_draw_changes, token=Dice.serial)
-    async def commit_once(self, changes: Json, token: int) -> object:
-        return await self.commit(changes, token=token)
+    async def commit_once(self, changes: Json, token: int) -> None:
+        await self.commit(changes, token=token)
 
-    @operation(Role.CHANGES, 4, side=SIDES)
-    async def receive(self, side: str) -> object:
-        messages = await self.client.queue.receive(self._queue(side), count=2, visibility=LONG_S)
-        self._received[side] += messages
-        return messages
+    @operation(Role.CHANGES, 4, side=SIDES, visibility=(0, LONG_S, LONG_S))
+    async def receive(self, side: str, visibility: float = LONG_S) -> None:
+        self._received[side] += await self._receive(self._queue(side), count=2, visibility=visibility)
 
     @operation(Role.DRAINS)
-    async def drain(self) -> object:
-        return {side: await self._drain(self._queue(side)) for side in SIDES}
+    async def drain(self) -> None:
+        for side in SIDES:
+            await self._drain(self._queue(side))
 
 
 TABLES = (Keys, Transactions)

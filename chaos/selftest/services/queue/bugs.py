@@ -12,6 +12,7 @@ from tenfold.client.queue.in_flight import InFlightMessages
 from tenfold.client.queue.operations import Message
 from tenfold.cluster.errors import TenfoldError
 from tenfold.node.engines.database.database import Database
+from tenfold.node.engines.database.machine import DatabaseMachine
 from tenfold.node.engines.queue.deduplication import DeduplicationTable
 from tenfold.node.engines.queue.messages import MessageTable
 from tenfold.node.engines.queue.store import Store
@@ -103,7 +104,7 @@ def queues_give_up_early(store: Store, op: TxnOp, now_ms: int, database: Databas
     return _run_modified(store, op, queue_op, now_ms, database)
 
 
-@plant(Store, "run", found_by="queue-delayed")
+@plant(Store, "run", found_by="queue-conforms")
 def queues_ignore_delays(store: Store, op: TxnOp, now_ms: int, database: Database) -> bytes:
     """A delayed message is visible at once."""
     queue_op = QueueOp.FromString(op.body)
@@ -112,7 +113,7 @@ def queues_ignore_delays(store: Store, op: TxnOp, now_ms: int, database: Databas
     return _run_modified(store, op, queue_op, now_ms, database)
 
 
-@plant(Store, "run", found_by="queue-priority")
+@plant(Store, "run", found_by="queue-conforms")
 def queues_ignore_priorities(store: Store, op: TxnOp, now_ms: int, database: Database) -> bytes:
     """Every message has the lowest priority."""
     queue_op = QueueOp.FromString(op.body)
@@ -120,12 +121,26 @@ def queues_ignore_priorities(store: Store, op: TxnOp, now_ms: int, database: Dat
     return _run_modified(store, op, queue_op, now_ms, database)
 
 
-@plant(Store, "run", found_by="queue-result-once")
+@plant(Store, "run", found_by="queue-conforms")
 def late_acks_write_results(store: Store, op: TxnOp, now_ms: int, database: Database) -> bytes:
     """An acknowledgement with an outdated receipt still writes its result."""
     queue_op = QueueOp.FromString(op.body)
     queue_op.require_current = False
     return _run_modified(store, op, queue_op, now_ms, database)
+
+
+@plant(Store, "run", found_by="queue-conforms")
+def stale_receipts_release_messages(store: Store, op: TxnOp, now_ms: int, database: Database) -> bytes:
+    """A worker with an outdated receipt can release or extend a message that another worker has."""
+    queue_op = QueueOp.FromString(op.body)
+    if queue_op.kind == QueueOp.CHANGE:
+        queue_op.receives = store._sql("SELECT receives FROM message WHERE id=?", (queue_op.id,)).get or 0
+    return _run_modified(store, op, queue_op, now_ms, database)
+
+
+@plant(DatabaseMachine, "next_timer_ms", found_by="queue-fault-transparent")
+def failovers_restart_queue_timers(*_: object) -> None:
+    """A quiet shard does not commit its time, so a new leader starts its delays and timeouts again."""
 
 
 @plant(Store, "run", found_by="queue-retention")

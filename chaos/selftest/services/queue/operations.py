@@ -1,29 +1,36 @@
 """The operations on queues."""
 
 import asyncio
-from collections import Counter
+import itertools
 from collections.abc import Sequence
+from contextlib import suppress
 from types import MappingProxyType
-from typing import Any, ClassVar, NamedTuple
+from typing import Any, ClassVar
 
+from tenfold.chaos.selftest.history import Json
+from tenfold.chaos.selftest.sequences.conformance import to_plain
 from tenfold.chaos.selftest.sequences.dice import FLAG, Maybe, around, count_back, expand, payload, recent
-from tenfold.chaos.selftest.sequences.replies import Incomparable
-from tenfold.chaos.selftest.sequences.table import LONG_S, Role, Table, long_timers, operation, replies_of, reply_of
+from tenfold.chaos.selftest.sequences.specified_table import SHORT_TIMERS_S, SpecifiedTable
+from tenfold.chaos.selftest.sequences.table import LONG_S, Role, operation, replies_of, reply_of, with_true_clocks
+from tenfold.chaos.selftest.services.queue.specification import QueuesSpecification
 from tenfold.client.client import Client
-from tenfold.client.queue import Message, PeekedMessage, send_op
+from tenfold.client.lock.held import Held
+from tenfold.client.queue import Message, PeekedMessage
 from tenfold.client.queue.peek import PEEK_COUNT_MAX
-from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.errors import TenfoldError
 
 QUEUES = ("jobs", "jobs", "jobs", "jobs", "jobs", "dead")
-TIMERS = (0, 0, LONG_S, 2 * LONG_S)
+TIMERS = (0, 0, *SHORT_TIMERS_S, LONG_S, LONG_S)
+RETENTIONS = (1.5, 6.0, 50 * LONG_S)
 BODY = payload(1000, 4096, 65_536)  # SQLite's overflow pages, and the part that `peek` returns
+SMALL_BODY = payload(100)
 COUNT = around(10, 100, 260, 1000)  # the batches of a redrive, a receive and a purge
+PART_MESSAGES_MAX = 1000
 GROUPS = ("g", "h", "i")
-
-
-class Drained(NamedTuple):
-    message: Message
-    reply_to_ack: bool | str
+PRIORITY = Maybe(range(10))
+ATTRIBUTES = Maybe([{"kind": "resize", "size": 17}])
+FENCE = Maybe(["current", "outdated"])
+INVALID_SENDS = ({"priority": 10}, {"at": 1, "delay": 1}, {"attributes": dict.fromkeys("abcdefghijk", 1)})
 
 
 async def advance_shard_time(client: Client, tag: str) -> None:
@@ -57,45 +64,92 @@ async def peek_all(client: Client, queue: str) -> list[PeekedMessage]:
             return messages
 
 
-class QueueTable(Table):
+def _with_attributes(messages: Sequence[Message | PeekedMessage]) -> list[Json]:
+    return [to_plain(message) | {"attributes": message.attributes} for message in messages]
+
+
+class QueueTable(SpecifiedTable):
     """What the tables of queues share."""
 
     service = "queue"
+    specification = QueuesSpecification
     opening: ClassVar[tuple[str, ...]] = ("create",)
-    normalisers = MappingProxyType(
-        {
-            **dict.fromkeys(("id", "hidden_until_ms", "age", "oldest")),  # They are shard times.
-            "hidden_for": long_timers,
-            "key": None,  # It only routes the receipt.
-        }
-    )
 
-    async def _describe(self, queue: str) -> object:
-        messages = await peek_all(self.client, queue)
-        hidden = [message for message in messages if message.status != "ready"]
-        return {
-            "state": await self.client.queue.state(queue),
-            "ready": [message for message in messages if message.status == "ready"],
-            # Their order depends on the milliseconds at which their timers began.
-            "hidden": sorted(hidden, key=lambda one: (one.body, one.group, one.receives, one.source, one.hidden_for)),
-        }
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self._serials = itertools.count(1)
+        self._receipts: list[list[Message]] = []  # those of each receive
 
-    async def _drain(self, queue: str) -> list[Drained]:
-        drained: list[Drained] = []
-        while messages := await self.client.queue.receive(queue, count=1000, visibility=LONG_S):
-            drained += map(Drained, messages, await replies_of(map(self.client.queue.ack, messages)), strict=False)
-        return drained
+    def initial_state(self) -> QueuesSpecification:
+        return QueuesSpecification({name: self._shards_of(name).pop() for name in self._names()})
+
+    def _names(self) -> Sequence[str]:
+        """Return the names of the queues, keys and locks."""
+        raise NotImplementedError
+
+    @property
+    def _queues(self) -> Any:
+        return self.checked(self.client.queue)
+
+    def _body(self, description: str) -> bytes:
+        """The specification recognises a message by the start of its body."""
+        return b"%d:" % next(self._serials) + expand(description)
+
+    def _receipt(self, position: int) -> Message:
+        """Return the first receipt of an earlier receive, or for some positions its last."""
+        return count_back(self._receipts, position)[-(position % 2)]
+
+    async def _peek(self, queue: str, **options: Any) -> str | None:
+        async def read() -> Json:
+            page = await self.client.queue.peek(queue, **options)
+            return {"messages": _with_attributes(page.messages), "cursor": page.cursor}
+
+        cursor: str | None = (await self.check("peek", read(), queue, **options))["cursor"]
+        return cursor
+
+    async def _describe(self, queue: str) -> None:
+        cursor = await self._peek(queue, count=PEEK_COUNT_MAX)
+        while cursor:
+            cursor = await self._peek(queue, count=PEEK_COUNT_MAX, cursor=cursor)
+        await self._queues.state(queue)
+
+    async def _read_keys(self, *keys: str) -> None:
+        await self.check("values", self.client.kv.get_many(keys), keys)
+
+    async def _receive(self, queue: str, dead_letters: str = "", **options: Any) -> Sequence[Message]:
+        """The manual leaves open which dead letters a receive comes across, so the check looks at where they are."""
+        messages: list[Message] = []
+
+        async def receive() -> Json:
+            reply = await self.client.queue.receive(queue, **options)
+            messages.extend([reply] if isinstance(reply, Message) else reply or [])
+            dead = []
+            if dead_letters:
+                await deliver_outbox(self.client, queue)
+                dead = [message.body for message in await peek_all(self.side.client, dead_letters)]
+            return {"messages": _with_attributes(messages), "dead_letters": dead}
+
+        await self.check("receive", receive(), queue, **options)
+        self._receipts += [messages] if messages else []
+        return messages
+
+    async def _drain(self, queue: str, dead_letters: str = "") -> None:
+        while messages := await self._receive(queue, dead_letters, count=1000, visibility=LONG_S):
+            bodies = [message.body for message in messages]
+            await self.check("ack_together", replies_of(map(self.client.queue.ack, messages)), queue, bodies)
 
 
 class Queues(QueueTable):
     """A queue and its dead-letter queue, which may be in another shard. Every third sequence has FIFO queues."""
 
     name = "queue"
+    sequences = 16
     routine = "work"
     emptying = "drain"
+    timed = ("delay_message", "abandon_message", "postpone_message", "expire_messages")
     excluded = MappingProxyType(
         {
-            "consume": "It ends by a timer, and hides the errors of the `receive`, `extend` and `ack` that it calls.",
+            "consume": "It hides the errors of the `receive`, `extend` and `ack` that it calls. A journey checks it.",
             "ack_all": "It hides its errors. Concurrent calls of `ack` send the same batches.",
             "raw_states wait_for_message run.shard": "It is a low-level part of `state`, `receive` or the routing.",
         }
@@ -104,217 +158,316 @@ class Queues(QueueTable):
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
         self._is_fifo = self.number % 3 == 0
-        self._visibilities: dict[str, int] = {}
-        self._ids: dict[int, int] = {}
-        self._received: list[Message] = []
+        self._jobs, self._dead = self.prefix + "jobs", self.prefix + "dead"
+        self._results = "{" + self._jobs + "}results"  # a key and a queue
+        self._lock = (self._results if self.number % 2 else self._dead) + "-lock"
+        self._held: Held | None = None
+        self._tokens: list[int] = []
+        self._cursors: list[str | None] = [None]
+        self._has_dead_letters = False
+
+    def _names(self) -> Sequence[str]:
+        return self._jobs, self._dead, self._results, self._lock
 
     def shards(self) -> set[int]:
-        return self._shards_of(self.prefix + "jobs", self.prefix + "dead")
+        return self._shards_of(*self._names())
 
-    def _result_key(self, queue: str) -> str:
-        return "{" + queue + "}result"
+    def _dead_letters_of(self, queue: str) -> str:
+        return self._dead if queue == "jobs" and self._has_dead_letters else ""
 
-    async def contents(self) -> object:
-        result = await self.client.kv.get(self._result_key(self.prefix + "jobs"))
-        queues = {queue: await self._describe(self.prefix + queue) for queue in ("jobs", "dead")}
-        return queues | {"result": result and result.value}
+    async def contents(self) -> None:
+        for queue in (self._jobs, self._dead):
+            await self._describe(queue)
+        await self._peek(self._results, count=PEEK_COUNT_MAX)
+        await self._read_keys(self._results)
 
-    async def remove(self) -> object:
-        replies = {}
+    async def remove(self) -> None:
         for queue in ("jobs", "dead"):
-            replies[queue] = {"drained": await self.drain(queue), "reply_to_drop": await reply_of(self.drop(queue))}
-            await reply_of(self.client.queue.drop("{" + self.prefix + queue + "}~clock"))
-        return replies
+            await self.drain(queue)
+            await reply_of(self.drop(queue))
+        await reply_of(self._queues.drop(self._results))
+        await self.close()
+
+    async def close(self) -> None:
+        held, self._held = self._held, None
+        if held is not None:
+            with suppress(TenfoldError):
+                await held.release(deadline_s=1)
+
+    async def _pass_lock_on(self) -> int:
+        if self._held is not None:
+            await self.calls.follow(self._held).release()
+        self._held = await self.client.lock.acquire(self._lock, ttl=LONG_S)
+        return self._held.token
+
+    async def _options(self, fence: str = "", **options: Any) -> dict[str, Any]:
+        """Return the keyword arguments of a send. An outdated token is that of the lock's previous holder."""
+        while fence and len(self._tokens) < 2:
+            self._tokens.append(await self.check("pass_lock_on", self._pass_lock_on()))
+        if fence:
+            options["if_fence"] = self._lock, self._tokens[-1 if fence == "current" else -2]
+        if self._is_fifo and options.get("priority") != 9:  # A FIFO queue refuses it.
+            options.pop("priority", None)
+        return options
+
+    def _settings(self, **settings: Any) -> dict[str, Any]:
+        if settings.get("max_receives"):
+            self._has_dead_letters = True
+            settings["dead_letters"] = self._dead
+        return settings
 
     @operation(
         Role.CHANGES,
-        2,
+        1,
         visibility=TIMERS,
-        delay=Maybe([0, 0, LONG_S]),
-        retention=Maybe([50 * LONG_S]),
-        backoff=Maybe([LONG_S]),
-        backoff_max=(LONG_S, 4 * LONG_S),
-        max_length=Maybe([4, 40, 400]),
+        delay=Maybe([0, 0, 0.3, LONG_S]),
+        retention=Maybe(RETENTIONS),
+        backoff=Maybe([0.3, 2.0, LONG_S]),
+        backoff_max=(3.0, 3 * LONG_S),
+        max_length=Maybe([4, 40]),
         max_receives=(0, 1, 1, 2, 3),
+        exist_ok=Maybe([False]),
         creates_dead_letters=FLAG,
     )
     async def create(self, creates_dead_letters: bool = False, **settings: Any) -> None:
         if creates_dead_letters:
-            await self.client.queue.create(self.prefix + "dead", fifo=self._is_fifo, exist_ok=self.number % 3 != 0)
-        dead_letters = self.prefix + "dead" if settings["max_receives"] else None
-        await self.client.queue.create(self.prefix + "jobs", fifo=self._is_fifo)
-        await self.client.queue.change(self.prefix + "jobs", dead_letters=dead_letters, **settings)
-        self._visibilities["jobs"] = settings["visibility"]
+            await self._queues.create(self._dead, fifo=self._is_fifo)
+        await self._queues.create(self._jobs, fifo=self._is_fifo, **self._settings(**settings))
+
+    @operation(
+        Role.CHANGES,
+        2,
+        visibility=Maybe(TIMERS),
+        delay=Maybe([0, 0, 0.3, LONG_S]),
+        retention=Maybe([0, 0, *RETENTIONS]),
+        backoff=Maybe([0, 0.3, 2.0, LONG_S]),
+        backoff_max=Maybe([3.0, 3 * LONG_S]),
+        max_length=Maybe([0, 0, 4, 40]),
+        max_receives=Maybe([0, 1, 1, 2, 3]),
+    )
+    async def change(self, **settings: Any) -> None:
+        await self._queues.change(self._jobs, **self._settings(**settings))
 
     @operation(
         Role.FILLS,
         10,
         body=BODY,
-        priority=Maybe(range(10)),
-        group=GROUPS,
+        priority=PRIORITY,
+        group=Maybe(GROUPS),
         dedup_id=Maybe("abcd"),
-        timer=Maybe([{"delay": 0}, {"delay": LONG_S}, {"at": 1}]),
+        delay=Maybe(TIMERS),
+        attributes=ATTRIBUTES,
+        fence=FENCE,
     )
-    async def send(self, body: str, timer: dict[str, int] | None = None, **options: Any) -> object:
-        options.pop("priority" if self._is_fifo else "group", None)
-        options.update(timer or {})
+    async def send(self, body: str, **options: Any) -> None:
+        data, options = self._body(body), await self._options(**options)
 
-        async def send() -> str:
-            message_id = await self.client.queue.send(self.prefix + "jobs", expand(body), **options)
-            # The number shows which message a duplicate repeats.
-            return f"stored as message {self._ids.setdefault(message_id, len(self._ids) + 1)}"
-
-        return await (self.idempotent(send) if "dedup_id" in options else send())
-
-    @operation(Role.FILLS, 8, body=BODY, group=GROUPS)
-    async def send_once(self, body: str, group: str) -> object:
-        """Send as a producer that may retry does, with an id of its own for each message."""
-        return await self.send(body, group=group, dedup_id=body)
-
-    @operation(Role.FILLS, 2, body=payload(100), count=COUNT)
-    async def send_many(self, body: str, count: int) -> object:
-        """The bodies are equal, because concurrent calls have no order."""
-        data = expand(body)
-        replies = await replies_of(self.client.queue.send(self.prefix + "jobs", data) for _ in range(count))
-        return Counter(reply if isinstance(reply, str) else "sent" for reply in replies)
-
-    @operation(Role.FILLS, body=BODY, count=(1, 3), attributes=Maybe([{"kind": "resize", "size": 17}]))
-    async def send_list(self, body: str, count: int, **options: Any) -> int:
-        return len(await self.client.queue.send_many(self.prefix + "jobs", [expand(body)] * count, **options))
-
-    @operation(Role.FILLS, body=BODY)
-    async def send_with_token(self, body: str) -> None:
         async def send() -> None:
-            op = send_op(self.prefix + "jobs", expand(body))
-            await self.client.queue._requests.run(op, token=f"{self.prefix}{body}".encode())
+            await self._queues.send(self._jobs, data, **options)
 
-        await self.idempotent(send)
+        await (self.idempotent(send) if "dedup_id" in options else send())
 
-    @operation(Role.DRAINS, 10, queue=QUEUES, visibility=Maybe(TIMERS), count=Maybe([2, 10, 300]), wait=Maybe([0.01]))
-    async def receive(self, queue: str, **options: Any) -> object:
-        if queue not in self._visibilities:  # The default of 30 s could end during the run.
-            options.setdefault("visibility", LONG_S)
-        if not options.get("visibility", self._visibilities.get(queue)):
-            await advance_shard_time(self.side.client, self.prefix + queue)
-        reply = await self.client.queue.receive(self.prefix + queue, **options)
-        messages: Sequence[Message] = [reply] if isinstance(reply, Message) else reply or []
-        self._received += messages
-        await deliver_outbox(self.client, self.prefix + queue)
-        return messages
+    @operation(Role.FILLS, 8, body=BODY, group=GROUPS, priority=PRIORITY)
+    async def send_once(self, body: str, **options: Any) -> None:
+        """Send as a producer that may retry does, with an id of its own for each message."""
+        await self.send(body, dedup_id=body, **options)
 
-    @operation(Role.CHANGES, body=payload(100), group=GROUPS, count=(1, 1, 5))
-    async def work(self, body: str, group: str, count: int) -> object:
+    @operation(
+        Role.FILLS,
+        3,
+        body=SMALL_BODY,
+        count=COUNT,
+        priority=PRIORITY,
+        group=Maybe(GROUPS),
+        delay=Maybe(TIMERS),
+        attributes=ATTRIBUTES,
+        fence=FENCE,
+    )
+    async def send_many(self, body: str, count: int, **options: Any) -> None:
+        bodies = [self._body(body) for _ in range(min(max(1, count), PART_MESSAGES_MAX))]
+        await self._queues.send_many(self._jobs, bodies, **await self._options(**options))
+
+    @operation(Role.FILLS, 1, with_true_clocks, body=SMALL_BODY, seconds=(-LONG_S, 0.3, 3.0, LONG_S), is_list=FLAG)
+    async def send_for_date(self, body: str, seconds: float, is_list: bool = False) -> None:
+        name, data = ("send_many", [self._body(body)]) if is_list else ("send", self._body(body))
+
+        async def send() -> object:
+            date = self.side.client.txn.context.clock.wall_ms() / 1000 + seconds
+            return await getattr(self.client.queue, name)(self._jobs, data, at=date)
+
+        await self.check(name, send(), self._jobs, data, at=seconds)
+
+    @operation(Role.CHANGES, 0.5, mistake=range(len(INVALID_SENDS)))
+    async def make_mistakes(self, mistake: int) -> None:
+        await reply_of(self._queues.send(self._jobs, self._body("0B#"), **INVALID_SENDS[mistake]))
+        await reply_of(self._queues.create(self._jobs, max_receives=1))
+        await self._queues.peek(self._jobs, count=PEEK_COUNT_MAX + 1)
+
+    @operation(
+        Role.DRAINS, 10, queue=QUEUES, visibility=Maybe(TIMERS), count=Maybe([2, 10, 300]), wait=Maybe([0.01, 0.01, 3])
+    )
+    async def receive(self, queue: str, **options: Any) -> Sequence[Message]:
+        return await self._receive(self.prefix + queue, self._dead_letters_of(queue), **options)
+
+    @operation(Role.CHANGES, body=SMALL_BODY, group=GROUPS, count=(1, 1, 5))
+    async def work(self, body: str, group: str, count: int) -> None:
         """Send jobs, and fail one twice, with no option that overrides a setting of the queue."""
-        replies: dict[str, object] = {"sends": [await reply_of(self.send(body, group=group)) for _ in range(count)]}
-        for turn in ("first", "second"):
-            delivered = len(self._received)
-            replies[f"the {turn} receive"] = await self.receive("jobs")
-            if len(self._received) == delivered:
-                break
-            replies[f"the queue after the {turn} receive"] = await self._describe(self.prefix + "jobs")
-            replies[f"the {turn} release"] = await self.release(0)
-        return replies | {"the queue in the end": await self._describe(self.prefix + "jobs")}
+        for _ in range(count):
+            await reply_of(self.send(body, group=group))
+        for _ in range(2):
+            for message in await self.receive("jobs"):
+                await self._peek(self._jobs)
+                await self._queues.release(message)
+        await self._describe(self._jobs)
+
+    @operation(Role.FILLS, seconds=SHORT_TIMERS_S)
+    async def delay_message(self, seconds: float) -> None:
+        await self.send("0B#", delay=seconds)
+
+    @operation(Role.FILLS, seconds=SHORT_TIMERS_S)
+    async def abandon_message(self, seconds: float) -> Sequence[Message]:
+        await reply_of(self.send("0B#", delay=0, group=f"{next(self._serials)}"))
+        return await self.receive("jobs", visibility=seconds)
+
+    @operation(Role.CHANGES, seconds=SHORT_TIMERS_S, extends=FLAG)
+    async def postpone_message(self, seconds: float, extends: bool = False) -> None:
+        for message in await self.abandon_message(LONG_S):
+            await (
+                self._queues.extend(message, seconds=seconds)
+                if extends
+                else self._queues.release(message, delay=seconds)
+            )
+
+    @operation(Role.CHANGES, 0.5, seconds=RETENTIONS[:2])
+    async def expire_messages(self, seconds: float) -> None:
+        await reply_of(self.send("0B#", delay=0))
+        await self.change(retention=seconds, delay=0)
+
+    @operation(Role.CHANGES, 0.5, retention=(0, RETENTIONS[-1]))
+    async def lengthen_retention(self, retention: float) -> None:
+        """The messages have just expired, and are probably not deleted yet."""
+        await self.expire_messages(0.1)
+        await asyncio.sleep(0.2)
+        await self._peek(self._jobs)
+        await self.change(retention=retention)
+
+    @operation(Role.CHANGES, 3, visibility=(0, LONG_S), use=("ack", "ack with a result", "extend", "release"))
+    async def use_outdated_receipt(self, visibility: float, use: str) -> None:
+        """A worker comes back after its message has probably gone to another."""
+        await reply_of(self.send("0B#", delay=0))
+        for message in await self.receive("jobs", visibility=visibility):
+            await self._queues.release(message, delay=0, tried=False)
+            await self.receive("jobs", visibility=LONG_S, count=10)
+            if use == "ack with a result":
+                await self._acknowledge(message, "0B#", "0B#")
+            else:
+                await getattr(self._queues, use)(message)
 
     @operation(Role.DRAINS, queue=QUEUES)
-    async def drain(self, queue: str) -> object:
-        drained = await self._drain(self.prefix + queue)
-        self._received += [message for message, _ in drained[-2:]]
-        await deliver_outbox(self.client, self.prefix + queue)
-        return drained
+    async def drain(self, queue: str) -> None:
+        await self._drain(self.prefix + queue, self._dead_letters_of(queue))
+
+    async def _acknowledge(self, message: Message, put: str, send: str) -> None:
+        """The results are in the shard of `jobs`, which need not be that of a dead letter."""
+        await self._queues.ack(
+            message,
+            put={self._results: self._body(put)} if put else None,
+            send={self._results: self._body(send)} if send else None,
+        )
 
     @operation(Role.DRAINS, 4, position=recent, put=Maybe(BODY), send=Maybe(BODY))
-    async def ack(self, position: int, put: str = "", send: str = "") -> object:
-        if not self._received:
-            return None
-        message = count_back(self._received, position)
-        return await self.client.queue.ack(
-            message,
-            put={self._result_key(message.queue): put} if put else None,
-            send={message.queue: expand(send)} if send else None,
-        )
+    async def ack(self, position: int, put: str = "", send: str = "") -> None:
+        if self._receipts:
+            await self._acknowledge(self._receipt(position), put, send)
 
     @operation(Role.CHANGES, 5, position=recent, delay=Maybe(TIMERS), tried=Maybe([False]))
-    async def release(self, position: int, **options: Any) -> object:
-        if not self._received:
-            return None
-        message = count_back(self._received, position)
-        await advance_shard_time(self.side.client, message.queue)
-        return await self.client.queue.release(message, **options)
+    async def release(self, position: int, **options: Any) -> None:
+        if self._receipts:
+            await self._queues.release(self._receipt(position), **options)
 
-    @operation(Role.CHANGES, 2, position=recent, seconds=(LONG_S, 3 * LONG_S))
-    async def extend(self, position: int, seconds: int) -> object:
-        return (
-            await self.client.queue.extend(count_back(self._received, position), seconds=seconds)
-            if self._received
-            else None
-        )
+    @operation(Role.CHANGES, 3, position=recent, seconds=Maybe([*SHORT_TIMERS_S, LONG_S]))
+    async def extend(self, position: int, **options: Any) -> None:
+        if self._receipts:
+            await self._queues.extend(self._receipt(position), **options)
 
     @operation(Role.CHANGES, 2, names_target=FLAG)
-    async def redrive(self, names_target: bool = False) -> object:
-        moved = await self.client.queue.redrive(self.prefix + "dead", to=self.prefix + "jobs" if names_target else "")
-        await deliver_outbox(self.client, self.prefix + "dead")
-        return moved
+    async def redrive(self, names_target: bool = False) -> None:
+        to = self._jobs if names_target else ""
+        if self._is_fifo and to:  # A standard queue would pass its messages on in any order.
+            await self._queues.create(self._dead, fifo=True)
+
+        async def move() -> int:
+            moved = await self.client.queue.redrive(self._dead, to=to)
+            await deliver_outbox(self.client, self._dead)  # After an error, the client leaves that to the nodes.
+            return moved
+
+        await self.check("redrive", move(), self._dead, to=to)
 
     @operation(Role.DRAINS, 0.7, queue=QUEUES)
     async def purge(self, queue: str) -> None:
-        self.retries.clear()  # A purge deletes the deduplication ids.
-        await self.client.queue.purge(self.prefix + queue)
+        self.retries.clear()  # A purge deletes the deduplication ids, and bodies must stay distinct.
+        await self._queues.purge(self.prefix + queue)
 
     @operation(Role.DRAINS, 0.5, queue=QUEUES)
     async def drop(self, queue: str) -> None:
         self.retries.clear()
-        self._visibilities.pop(queue, None)
-        await self.client.queue.drop(self.prefix + queue)
+        await self._queues.drop(self.prefix + queue)
+
+    @operation(Role.READS, 2, count=(1, 2, 30), position=recent)
+    async def peek(self, count: int, position: int) -> None:
+        """The cursor may be an old one."""
+        self._cursors.append(await self._peek(self._jobs, count=count, cursor=count_back(self._cursors, position)))
 
     @operation(Role.READS)
-    async def list_queues(self) -> object:
-        return await self.client.queue.list(self.prefix)
+    async def list_queues(self) -> None:
+        await self._queues.list(self.prefix)
 
 
 class PartitionedQueues(QueueTable):
-    """A queue with partitions. A client takes them in its own order, so messages have groups and are drained."""
+    """A queue with partitions. Every second sequence has a FIFO queue."""
 
     name = "partitions"
     sequences = 3
     routine = "send"
 
-    async def _queue(self) -> str:
-        """Return the queue's name, once the client knows its present number of partitions."""
-        return (await self.client.queue.state(self.prefix + "jobs")).name
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self._jobs = self.prefix + "jobs"
 
-    async def contents(self) -> object:
-        return await self._describe(self.prefix + "jobs")
+    def _names(self) -> Sequence[str]:
+        return [self._jobs]
+
+    async def contents(self) -> None:
+        await self._describe(self._jobs)
 
     @operation(Role.DRAINS, 0.3)
     async def remove(self) -> None:
-        await self.client.queue.drop(await self._queue())
+        await self._queues.drop(self._jobs)
 
     @operation(Role.CHANGES, partitions=(2, 2, 3), max_length=Maybe([6]))
     async def create(self, partitions: int, **settings: Any) -> None:
-        partitions = min(partitions, self.client.txn.shards)
-        name = await self._queue()
-        try:
-            await self.client.queue.create(name, fifo=self.number % 2 == 0, partitions=partitions, **settings)
-        except TenfoldError as error:
-            if error.code is not Code.ALREADY_EXISTS:
-                raise
-            await self.client.queue.change(name, partitions=partitions, **settings)
+        settings["partitions"] = min(partitions, self.side.client.txn.shards)
+        await reply_of(self._queues.create(self._jobs, fifo=self.number % 2 == 0, **settings))
+        await self._queues.change(self._jobs, **settings)
 
-    @operation(Role.FILLS, 10, body=BODY, group=lambda dice: dice.choice("ghijk"), dedup_id=Maybe("abcd"))
+    @operation(
+        Role.FILLS, 10, body=BODY, group=lambda dice: dice.choice("ghijk"), dedup_id=Maybe("abcd"), delay=Maybe(TIMERS)
+    )
     async def send(self, body: str, **options: Any) -> None:
-        await self.client.queue.send(await self._queue(), expand(body), **options)
+        await self._queues.send(self._jobs, self._body(body), **options)
+
+    @operation(Role.DRAINS, 4, visibility=TIMERS, count=Maybe([3]), settles=Maybe(["ack", "release", "extend"]))
+    async def receive(self, settles: str = "", **options: Any) -> None:
+        if await self._receive(self._jobs, **options) and settles:
+            await getattr(self._queues, settles)(self._receipt(0))
 
     @operation(Role.DRAINS, 2)
-    async def drain(self) -> object:
-        drained = await self._drain(await self._queue())
-        if (await self.client.queue.state(self.prefix + "jobs")).ready:
-            raise Incomparable("a receive has passed over a partition that was unavailable")
-        rows = sorted((message.group, message.body, message.delivery_count, was_held) for message, was_held in drained)
-        return [dict(zip(("group", "body", "receives", "reply_to_ack"), row, strict=True)) for row in rows]
+    async def drain(self) -> None:
+        await self._drain(self._jobs)
 
     @operation(Role.DRAINS)
     async def purge(self) -> None:
-        await self.client.queue.purge(await self._queue())
+        await self._queues.purge(self._jobs)
 
 
 TABLES = (Queues, PartitionedQueues)

@@ -1,4 +1,4 @@
-"""The guarantees of queues, each with the probe that exercises it across a failover."""
+"""The guarantees of queues, and the probes of those that need a staged moment of a fault."""
 
 import asyncio
 import itertools
@@ -27,42 +27,6 @@ DEAD_LETTERS = delivery.DEAD_LETTERS._replace(
     bug="queues-give-up-early",
     service="queue",
 )
-IN_FLIGHT = queue_guarantee(
-    "in-flight",
-    "A message in flight stays hidden across a failover, and its worker can still acknowledge it.",
-    "A message is received and extended before a failover, and acknowledged after it.",
-    bug="queues-hide-nothing",
-)
-REDELIVERED = queue_guarantee(
-    "redelivered",
-    "A message that is not acknowledged returns after its visibility timeout, and not before.",
-    "A visibility timeout spans a failover.",
-    bug="queues-forget",
-)
-DELAYED = queue_guarantee(
-    "delayed",
-    "A delayed message is delivered, and not before its delay has passed.",
-    "A delay spans a failover.",
-    bug="queues-ignore-delays",
-)
-SENT_ONCE = queue_guarantee(
-    "sent-once",
-    "A send is stored once, although the client retries it or the program repeats its `dedup_id`.",
-    "The reply to a send is dropped, and both kinds of repetition reach the next leader.",
-    bug="queues-know-nothing-again",
-)
-RESULT_ONCE = queue_guarantee(
-    "result-once",
-    "A result that is written by `ack` is written once, and not at all if the acknowledgement is too late.",
-    "Two workers have had a message, and both acknowledge it with a result, around a failover.",
-    bug="late-acks-write-results",
-)
-PRIORITY = queue_guarantee(
-    "priority",
-    "The message with the highest priority is delivered first.",
-    "Messages of several priorities wait during a failover.",
-    bug="queues-ignore-priorities",
-)
 MOVED_ONCE = queue_guarantee(
     "moved-once",
     "A move to or from a dead-letter queue neither loses nor duplicates a message.",
@@ -70,12 +34,23 @@ MOVED_ONCE = queue_guarantee(
     "while the shard of their dead-letter queue has no leader.",
     bug="queues-lose-dead-letters",
 )
-NOT_CHECKED = ("A message returns at the end of its `backoff`.",)
+REPLACED_PROBES = {
+    queue_guarantee(name, promise, "", bug=""): observed
+    for name, promise, observed in (
+        ("in-flight", "A message in flight stays hidden.", "a message stayed hidden and was then acknowledged"),
+        ("redelivered", "An abandoned message returns in time.", "abandoned messages returned, and none early"),
+        ("delayed", "A delayed message arrives in time.", "delayed messages arrived, and none early"),
+        ("sent-once", "A repeated send is stored once.", "a retried and a repeated send were stored once"),
+        ("result-once", "`ack` writes a result once.", "only the timely worker's result was written, once"),
+        ("priority", "Higher priorities are delivered first.", "waiting messages kept their priorities"),
+    )
+}
+"""Stored histories have their trials. The specification covers them."""
 
 
-async def _receive(trial: Trial, queue: str, visibility_s: float = ENDLESS_S) -> Message:
+async def _receive(trial: Trial, queue: str) -> Message:
     """Receive the message that a probe needs for its next step. Without one, another guarantee is at stake."""
-    message = await trial.client.queue.receive(queue, visibility=visibility_s, wait=steps.SPANNING_TIMER_S)
+    message = await trial.client.queue.receive(queue, visibility=ENDLESS_S, wait=steps.SPANNING_TIMER_S)
     if message is None:
         raise NoOccasion(f"{queue} delivered no message")
     return message
@@ -110,72 +85,6 @@ async def send_to_doomed_leader(trial: Trial) -> None:
             raise NoOccasion(f"{queue} keeps delivering the same messages")
         delivered.update(bodies)
     steps.require_all(accepted, delivered)
-
-
-async def hold_message(trial: Trial) -> None:
-    queues = trial.client.queue
-    queue = trial.new_name()
-    await queues.send(queue, "job")
-    message = await _receive(trial, queue, steps.SHORT_TIMER_S)
-    if not await queues.extend(message, seconds=ENDLESS_S):  # A slow host has let the first timeout pass.
-        message = await _receive(trial, queue)
-    await trial.fail_over()
-    await asyncio.sleep(steps.SHORT_TIMER_S)  # Without the extension, the message would now be visible.
-    expect(await _receive_all(trial, queue), [], f"while its message was in flight, a delivery of {queue}")
-    expect(await queues.ack(message), True, f"after a failover, the result of a timely acknowledgement in {queue}")
-
-
-async def abandon_messages(trial: Trial) -> None:
-    async def start(queue: str, visibility_s: float) -> None:
-        await trial.client.queue.send(queue, "job")
-        await _receive(trial, queue, visibility_s)
-
-    await steps.check_timers(trial, "visibility timeout", start, partial(_delivers, trial))
-
-
-async def delay_messages(trial: Trial) -> None:
-    async def start(queue: str, delay_s: float) -> None:
-        await trial.client.queue.send(queue, "job", delay=delay_s)
-
-    await steps.check_timers(trial, "delay", start, partial(_delivers, trial))
-
-
-async def repeat_sends(trial: Trial) -> None:
-    queues = trial.client.queue
-    queue = trial.new_name()
-    await queues.send(queue, "repeated", dedup_id="job")
-    await trial.lose_reply_in_failover(queues.send(queue, "retried"))
-    await queues.send(queue, "repeated", dedup_id="job")
-    expect(sorted(await _receive_all(trial, queue)), ["repeated", "retried"], f"the content of {queue}")
-
-
-async def acknowledge_with_results(trial: Trial) -> None:
-    queues = trial.client.queue
-    tag = "{" + trial.new_name() + "}"
-    queue, results = f"{tag}jobs", f"{tag}results"
-
-    async def finish(message: Message, worker: str) -> bool:
-        return await queues.ack(message, put={f"{tag}{worker}": worker}, send={results: worker})
-
-    await queues.send(queue, "job")
-    outdated = await _receive(trial, queue, steps.POLL_S)
-    current = await _receive(trial, queue)
-    expect(await finish(outdated, "late"), False, f"the result of a late acknowledgement in {queue}")
-    was_accepted = await trial.lose_reply_in_failover(finish(current, "timely"))
-    expect(was_accepted, True, f"the result of a retried acknowledgement in {queue}")
-    expect(await finish(outdated, "late"), False, f"the result of a late acknowledgement in {queue}")
-    expect(await _receive_all(trial, results), ["timely"], f"the content of {results}")
-    expect(
-        [item.value async for item in trial.client.kv.scan(prefix=tag)], [b"timely"], f"the list of values under {tag}"
-    )
-
-
-async def order_by_priority(trial: Trial) -> None:
-    queue = trial.new_name()
-    for priority in (1, 9, 0, 5):
-        await trial.client.queue.send(queue, str(priority), priority=priority)
-    await trial.fail_over()
-    expect(await _receive_all(trial, queue), ["9", "5", "1", "0"], f"the order of priorities in {queue}")
 
 
 async def exhaust_deliveries(trial: Trial) -> None:
@@ -269,12 +178,6 @@ PROBES = (
         OnFailover(needs_crash=True, may_ask_deposed=True),
     ),
     Scenario(DEAD_LETTERS, exhaust_deliveries, f"a message became a dead letter after {MAX_RECEIVES} deliveries"),
-    Scenario(IN_FLIGHT, hold_message, "a message stayed hidden and was then acknowledged"),
-    Scenario(REDELIVERED, abandon_messages, "abandoned messages returned, and none early"),
-    Scenario(DELAYED, delay_messages, "delayed messages arrived, and none early"),
-    Scenario(SENT_ONCE, repeat_sends, "a retried and a repeated send were stored once"),
-    Scenario(RESULT_ONCE, acknowledge_with_results, "only the timely worker's result was written, once"),
-    Scenario(PRIORITY, order_by_priority, "waiting messages kept their priorities"),
     Scenario(MOVED_ONCE, move_dead_letters, "a message moved to the dead-letter queue and back"),
     Scenario(DURABLE, write_during_slow_syncs, steps.WAITED_FOR_SYNCS, steps.DURING_SLOW_SYNCS),
     Scenario(DURABLE, send_to_doomed_leader, steps.KEPT_WITHOUT_LEADER, steps.BEFORE_POWER_CUT),

@@ -11,7 +11,6 @@ from functools import partial
 
 from tenfold.chaos.selftest.checkers import delivery
 from tenfold.chaos.selftest.checkers.delivery import DELIVERIES_MAX, check_delivery
-from tenfold.chaos.selftest.services.queue.probes import NOT_CHECKED
 from tenfold.chaos.selftest.workloads.generic.delivery import DeliveryWorkload, LaneGuarantees
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadSpec
 from tenfold.client.client import Client
@@ -106,7 +105,6 @@ WORKLOAD = WorkloadSpec(
     partial(DeliveryWorkload, create_channel=QueueChannel),
     check_delivery,
     guarantees=GUARANTEES,
-    not_checked=NOT_CHECKED,
     is_direct=lambda operation: operation.f != delivery.RECEIVE_DEAD_LETTERS,  # That queue may be in another shard.
     oracle="handing over",
 )

@@ -8,14 +8,14 @@ import pytest
 from tenfold.chaos.nemesis.failover import Failover
 from tenfold.chaos.selftest.scenarios.runner import ScenarioRunner
 from tenfold.chaos.selftest.scenarios.scenario import NoOccasion, OnFailover, Scenario, Violated, journeys
-from tenfold.chaos.selftest.services.queue.probes import REDELIVERED
+from tenfold.chaos.selftest.services.queue.probes import MOVED_ONCE
 from tests.chaos.selftest.scenarios.stages import mock_stage
 
 
 @pytest.mark.parametrize(("error", "trials"), [(None, 3), (NoOccasion("too late"), 3), (Violated("lost"), 1)])
 async def test_a_probe_is_repeated_until_it_finds_a_violation(error, trials):
     function = AsyncMock(side_effect=error)
-    runner = ScenarioRunner(mock_stage(), [Scenario(REDELIVERED, function)])
+    runner = ScenarioRunner(mock_stage(), [Scenario(MOVED_ONCE, function)])
     for _ in range(3):
         await runner.failovers.prepare(Failover("n1", [1]))
         await runner.read_back()
@@ -23,8 +23,8 @@ async def test_a_probe_is_repeated_until_it_finds_a_violation(error, trials):
 
 
 async def test_a_repeated_failover_runs_only_the_probes_that_missed_their_occasion():
-    timely = Scenario(REDELIVERED, AsyncMock(), trigger=OnFailover(needs_unconfirmed_writes=True))
-    late = Scenario(REDELIVERED, AsyncMock(side_effect=[NoOccasion("too late"), None]))
+    timely = Scenario(MOVED_ONCE, AsyncMock(), trigger=OnFailover(needs_unconfirmed_writes=True))
+    late = Scenario(MOVED_ONCE, AsyncMock(side_effect=[NoOccasion("too late"), None]))
     probes = ScenarioRunner(mock_stage(), [timely, late]).failovers
     for has_missed in (True, False):
         await probes.prepare(Failover("n1", [1]))
@@ -40,7 +40,7 @@ async def test_a_repeated_failover_runs_only_the_probes_that_missed_their_occasi
     ],
 )
 def test_a_scenario_runs_only_on_a_stage_that_meets_its_needs(need, obstacle):
-    probes = [Scenario(REDELIVERED, AsyncMock(), **need)]
+    probes = [Scenario(MOVED_ONCE, AsyncMock(), **need)]
     assert ScenarioRunner(mock_stage(), probes).failovers is not None
     assert ScenarioRunner(mock_stage(**obstacle), probes).failovers is None
 
@@ -51,7 +51,7 @@ async def test_an_error_of_the_host_in_a_journey_ends_the_run_unless_it_is_a_tim
         raise error
 
     recorder = MagicMock()
-    runner = ScenarioRunner(mock_stage(recorder=recorder), journeys(REDELIVERED, fail))
+    runner = ScenarioRunner(mock_stage(recorder=recorder), journeys(MOVED_ONCE, fail))
     await runner.open()
     with pytest.raises(PermissionError) if ends_the_run else nullcontext():
         await runner.read_back()

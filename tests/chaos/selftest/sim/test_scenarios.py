@@ -164,7 +164,7 @@ def test_the_command_lists_the_guarantees_of_a_service_and_keeps_the_trace_of_it
     )
     rows = {row["name"]: row["result"] for row in result.json()["guarantees"]}
     assert result.code == 0 and rows.keys() >= guarantees_of(["queue"]).keys(), result.err
-    assert {rows[name] for name in ("queue-durable", "queue-exclusive", "queue-delayed")} == {"held"}
+    assert {rows[name] for name in ("queue-durable", "queue-exclusive", "queue-moved-once")} == {"held"}
     alone = replace(cases.read(tmp_path / "case.json").options, scenarios=Further.NONE, sequences=Further.NONE)
     assert run_seed(alone).trace_hash == result.json()["trace_hash"]
 
@@ -172,10 +172,10 @@ def test_the_command_lists_the_guarantees_of_a_service_and_keeps_the_trace_of_it
 @pytest.mark.long
 def test_a_failure_shrinks_to_its_scenario_and_replays(sim, tmp_path):
     path = str(tmp_path / "case.json")
-    options = "--workload", "queue", "--faults", "kill,pause", "--bug", "queues-ignore-priorities", *SMALL
+    options = "--workload", "queue", "--faults", "kill,pause", "--bug", "queues-expire-early", *SMALL
     shrunk = sim("shrink", "1", *options, "--out", path, "--json").json()
-    assert (shrunk["options"]["guarantee"], shrunk["schedule"]) == ("queue-priority", [])
-    assert len(shrunk["options"]["failovers"]) == 1
+    assert (shrunk["options"]["guarantee"], shrunk["schedule"]) == ("queue-retention", [])
+    assert len(shrunk["options"]["failovers"]) <= 1
     replayed = sim("run", "--case", path, "--json")
     assert (replayed.code, replayed.json()["trace_hash"]) == (1, shrunk["expected"]["trace_hash"])
-    assert [row["name"] for row in replayed.json()["guarantees"] if row["result"] == "violated"] == ["queue-priority"]
+    assert [row["name"] for row in replayed.json()["guarantees"] if row["result"] == "violated"] == ["queue-retention"]
