@@ -1,6 +1,6 @@
 """How the harness checks locks."""
 
-from tenfold.chaos.selftest.sequences.guarantee import transparency
+from tenfold.chaos.selftest.sequences.guarantee import conformance, transparency
 from tenfold.chaos.selftest.service import Service
 from tenfold.chaos.selftest.services.lock.journeys import JOURNEYS
 from tenfold.chaos.selftest.services.lock.probes import PROBES
@@ -15,4 +15,5 @@ SERVICE = Service(
         "never-early": "renewed exclusive",
         "exclusive": "fenced",
     },
+    conformance=conformance("lock", bug="fences-at-home-take-any"),
 )
