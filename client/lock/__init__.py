@@ -253,7 +253,7 @@ class Lock:
     async def list(
         self, prefix: str = "", *, start: str = "", limit: int | None = None, deadline_s: float | None = None
     ) -> builtins.list[LockInfo]:
-        """Return the locks that start with `prefix` and have a holder or a waiter, sorted by name.
+        """Return the locks that start with `prefix` and have a holder, a waiter or a delay, sorted by name.
 
         The list begins at the name `start` and has at most `limit` locks. `deadline_s` limits each request.
         """
@@ -276,6 +276,7 @@ class Lock:
         """Take a lock away from its holders, or only from the holder with `token`. Return whether any was released.
 
         The holder is notified but may keep working for a moment. Only fenced writes are protected against that.
+        No `delay` follows. Without `token`, the call also ends a delay that has begun, and then returns True.
         """
         if token is not None:
             require_in_range("token", as_int(token, "token"), 1, TOKEN_MAX)
@@ -296,7 +297,7 @@ class Lock:
     ) -> None:
         """Extend the lease of the lock that is held with `token`, from any process.
 
-        `lease` is `Held.lease`. The lease then lasts for `ttl` seconds, 10 by default, from the start of this call.
+        `lease` is `Held.lease`. The lease then lasts at least `ttl` seconds, 10 by default, from this call's start.
         Raises LeaseLost if the lock is no longer held with that token.
 
         `ttl_ms` is the same duration in milliseconds. Passing both raises InvalidArgument.

@@ -36,7 +36,7 @@ class LockOptions(NamedTuple):
       take.
     - `owner` is the holder's name as others see it. `metadata` is shown with it.
     - `reentrant` lets the same owner, in any process, acquire the lock again with the same token. Without `owner`, this
-      applies to the calling task.
+      applies to the calling task. It has an effect only while that owner holds the lock exclusively.
     - `delay_ms` keeps the lock unavailable for that many milliseconds after its lease is lost.
     - `actor` identifies the caller for deadlock detection, and defaults to the calling task. Set it if one task
       releases a lock that another task acquired.
