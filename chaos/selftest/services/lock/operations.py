@@ -337,6 +337,14 @@ class Locks(SpecifiedTable):
             self.calls.add(f"pass  # The wait of {owner} is cancelled.")
             await self.check("stop_waiting", cancel(waiter.task), waiter.metadata)
 
+    @operation(Role.CHANGES, 2, lock=LOCKS, modes=lambda dice: dice.choices(MODES[:3], k=len(OWNERS)))
+    async def line_up(self, lock: str, modes: list[Mode]) -> None:
+        for owner, mode in zip(OWNERS, modes, strict=True):
+            await self.stop_waiting(owner)
+            await self.start_waiting(lock, owner, mode=mode)
+        await self.force_release(lock)
+        await self._locks.check(self._tag + lock)
+
     @operation(Role.CHANGES, mode=("exclusive", "shared"), owners=(OWNERS[:2], OWNERS))
     async def wait_in_circle(self, mode: Mode, owners: list[str]) -> None:
         """Each owner takes a lock of its own, and then waits for that of the next."""

@@ -117,13 +117,14 @@ class Lock:
         return bool(claims)
 
     def advance(self, call: Call) -> None:
-        """End the leases and delays that are due, in any order. A holder's `delay` follows its lease."""
+        """End the leases and delays whose timers have fired. A holder's `delay` follows its lease."""
         while True:
-            due: list[Claim | Timer] = [claim for claim in self.holders if call.has_fired(claim.lease.timer)]
-            due += filter(call.has_fired, self.delays)
+            due: list[Claim | Timer] = [claim for claim in self.holders if claim.lease.timer.has_fired]
+            due += [delay for delay in self.delays if delay.has_fired]
             if not due:
                 return
-            ended = call.either(due) if self.waiters else due[0]
+            order_matters = self.waiters and any(isinstance(one, Claim) and one.delay for one in due)
+            ended = call.either(due) if order_matters else due[0]
             if isinstance(ended, Timer):
                 self.delays.remove(ended)
                 self.serve_waiters()
@@ -131,6 +132,7 @@ class Lock:
             if ended.delay:
                 timer = ended.lease.timer
                 self.delays.append(replace(timer, seconds=timer.seconds + ended.delay, has_fired=False))
+                call.has_fired(self.delays[-1])
             self.remove([ended], "expired")
 
     def held_with(self, token: int) -> list[Claim]:
@@ -150,6 +152,10 @@ class LocksSpecification(Specification):
         self.counter = 0
 
     def _advance(self, call: Call) -> None:
+        """Decide once for each timer whether it has fired, and then let the locks follow."""
+        leases = dict.fromkeys(claim.lease for lock in self.locks.values() for claim in lock.holders)
+        for timer in [lease.timer for lease in leases] + [one for lock in self.locks.values() for one in lock.delays]:
+            call.has_fired(timer)
         for lock in self.locks.values():
             lock.advance(call)
 
@@ -360,7 +366,7 @@ class LocksSpecification(Specification):
         lock = self.locks[name]
         if lock.remove(lock.held_with(token), "revoked"):
             return True
-        lock.advance(call)
+        self._advance(call)  # The client looks again.
         if lock.holders:
             raise Refused("NOT_HOLDER")
         return False

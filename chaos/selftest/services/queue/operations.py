@@ -143,7 +143,6 @@ class Queues(QueueTable):
     """A queue and its dead-letter queue, which may be in another shard. Every third sequence has FIFO queues."""
 
     name = "queue"
-    sequences = 16
     routine = "work"
     emptying = "drain"
     timed = ("delay_message", "abandon_message", "postpone_message", "expire_messages")
@@ -311,7 +310,7 @@ class Queues(QueueTable):
 
     @operation(Role.CHANGES, body=SMALL_BODY, group=GROUPS, count=(1, 1, 5))
     async def work(self, body: str, group: str, count: int) -> None:
-        """Send jobs, and fail one twice, with no option that overrides a setting of the queue."""
+        """Send jobs, and fail one twice, with no option that overrides a setting. Then use an old receipt."""
         for _ in range(count):
             await reply_of(self.send(body, group=group))
         for _ in range(2):
@@ -319,6 +318,7 @@ class Queues(QueueTable):
                 await self._peek(self._jobs)
                 await self._queues.release(message)
         await self._describe(self._jobs)
+        await self.use_outdated_receipt(LONG_S)
 
     @operation(Role.FILLS, seconds=SHORT_TIMERS_S)
     async def delay_message(self, seconds: float) -> None:
@@ -351,17 +351,17 @@ class Queues(QueueTable):
         await self._peek(self._jobs)
         await self.change(retention=retention)
 
-    @operation(Role.CHANGES, 3, visibility=(0, LONG_S), use=("ack", "ack with a result", "extend", "release"))
-    async def use_outdated_receipt(self, visibility: float, use: str) -> None:
+    @operation(Role.CHANGES, 2, visibility=(0, LONG_S))
+    async def use_outdated_receipt(self, visibility: float) -> None:
         """A worker comes back after its message has probably gone to another."""
         await reply_of(self.send("0B#", delay=0))
         for message in await self.receive("jobs", visibility=visibility):
             await self._queues.release(message, delay=0, tried=False)
-            await self.receive("jobs", visibility=LONG_S, count=10)
-            if use == "ack with a result":
-                await self._acknowledge(message, "0B#", "0B#")
-            else:
-                await getattr(self._queues, use)(message)
+            await self.receive("jobs", visibility=2.0, count=30)
+            await self._queues.extend(message)
+            await self._queues.release(message)
+            await self._acknowledge(message, "0B#", "0B#")
+            await self._queues.ack(message)
 
     @operation(Role.DRAINS, queue=QUEUES)
     async def drain(self, queue: str) -> None:
