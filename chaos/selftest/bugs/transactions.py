@@ -14,7 +14,10 @@ from collections.abc import Awaitable, Sequence
 from tenfold.chaos.selftest.bugs.patch import Patch, collect_bugs, plant
 from tenfold.client.txn.coordinator import Coordinator
 from tenfold.client.txn.requests import QueryOutcome, parse_answer
+from tenfold.cluster.ports import View
+from tenfold.node.engines.kv.locks import KeyLocks
 from tenfold.node.engines.two_phase_commit.participant import Participant
+from tenfold.proto.gen.kv_pb2 import KvLock
 from tenfold.proto.gen.txn_pb2 import Intent, Txn, TxnOp, TxnQuery, TxnResult
 
 ORIGINAL_COMMIT = Participant._commit
@@ -85,6 +88,11 @@ def intents_stay_with_their_leader(participant: Participant, txn: Txn, now_ms: i
 def writers_ignore_what_is_prepared(participant: Participant, ops: Sequence[TxnOp]) -> Intent | None:
     """Writers ignore the locks of a prepared transaction."""
     return None
+
+
+@plant(KeyLocks, "acquire", found_by="kv-isolated")
+def keys_ignore_prepared_transactions(locks: KeyLocks, request: KvLock, index: int, view: View) -> None:
+    """Plain reads and writes of a key do not notice that a transaction has prepared a write of it."""
 
 
 @plant(Participant, "_receive_delivery", workload="bank", profile="in the dark")

@@ -76,6 +76,8 @@ class Guarantee(NamedTuple):
     """Replaces the workload in the full name, if the guarantee is the same for all workloads of a service."""
     needs_processes: str = ""
     """Why only real processes can check it, as a sentence for the reference. It is empty if the simulator can."""
+    occasions_min: int = 1
+    """How many occasions it needs to hold. A faulty cluster fails only some of those that depend on a race."""
 
     def full_name(self, workload: str) -> str:
         return f"{self.service or workload}-{self.name}"
@@ -93,8 +95,9 @@ class Guarantee(NamedTuple):
             return Assessment(self.name, GuaranteeResult.VIOLATED, max(occasions, 1), _first_of(texts))
         if undecided:
             return Assessment(self.name, GuaranteeResult.UNDECIDED, occasions, _first_of(undecided))
-        if not occasions:
-            return Assessment(self.name, GuaranteeResult.NOT_EXERCISED, 0, self.advice)
+        if occasions < self.occasions_min:
+            too_few = f"only {occasions} of the {self.occasions_min} occasions that it needs; " if occasions else ""
+            return Assessment(self.name, GuaranteeResult.NOT_EXERCISED, 0, too_few + self.advice)
         return Assessment(self.name, GuaranteeResult.HELD, occasions, evidence)
 
 

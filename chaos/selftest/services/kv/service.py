@@ -2,16 +2,18 @@
 
 from tenfold.chaos.selftest.sequences.guarantee import conformance, transparency
 from tenfold.chaos.selftest.service import Service
+from tenfold.chaos.selftest.services.kv.isolation import ISOLATION_JOURNEYS
 from tenfold.chaos.selftest.services.kv.journeys import JOURNEYS
 from tenfold.chaos.selftest.services.kv.probes import APPLIED_ONCE, EXPIRES, PROBES
 
 SERVICE = Service(
     "kv",
     other_workloads=(),
-    scenarios=(*PROBES, *JOURNEYS),
+    scenarios=(*PROBES, *JOURNEYS, *ISOLATION_JOURNEYS),
     transparency=transparency("kv", "keys", bug="applies-twice"),
     overlaps={
-        "durable": "linearizable atomic expires swept",
+        "durable": "linearizable atomic isolated expires swept",
+        "isolated": "atomic linearizable",
         "linearizable": "lease-reads applied-once",
         "swept": "expires watched",
     },
