@@ -23,11 +23,13 @@ from tenfold.node.engines.cache.persistence.store import BoundStore
 from tenfold.node.engines.cache.persistence.write_buffer import WriteBuffer
 from tenfold.node.engines.cache.sharding.handover import Handover
 from tenfold.node.protocols.redis.channels import Channels, Subscriber
-from tenfold.proto.gen.txn_pb2 import Txn, TxnOp
+from tenfold.node.replication.tickets import Proposal
+from tenfold.proto.gen.txn_pb2 import Txn, TxnCommand, TxnOp
 
 ORIGINAL_GET = Cache.get
 ORIGINAL_FLUSH = WriteBuffer.flush
 ORIGINAL_ON_EXTERNAL_WRITE = WriteBuffer.on_external_write
+ORIGINAL_ON_PROPOSAL = WriteOrdering.on_proposal
 ORIGINAL_RUN_TRANSACTION = Database._run_transaction
 ORIGINAL_VOLATILE_PUT = Keyspace.put
 ORIGINAL_PUT = DurableKeyspace.put
@@ -104,6 +106,21 @@ def cache_invalidation_race(writes: WriteBuffer, key: bytes, index: int, *, is_e
     """A write to the store leaves the cached copy if an earlier write of the cache is in flight."""
     if writes.latest_flush_of([key]) is None:
         ORIGINAL_ON_EXTERNAL_WRITE(writes, key, index, is_expiry=is_expiry)
+
+
+def _skip_if_invalidated(writes: WriteBuffer, key: bytes, index: int, *, is_expiry: bool = False) -> None:
+    if not vars(writes).setdefault("invalidated", {}).pop(key, False):
+        ORIGINAL_ON_EXTERNAL_WRITE(writes, key, index, is_expiry=is_expiry)
+
+
+@plant(WriteOrdering, "on_proposal", Patch(WriteBuffer, "on_external_write", _skip_if_invalidated), workload="cache")
+def cache_invalidates_before_commit(ordering: WriteOrdering, proposal: Proposal) -> None:
+    """A transaction invalidates its keys when it is proposed, so a read before its commit caches the old value."""
+    writes = ordering._writes
+    for key in ordering._admitted.get(proposal, ()) if isinstance(proposal.command, TxnCommand) else ():
+        ORIGINAL_ON_EXTERNAL_WRITE(writes, key, ordering._replica.core.log.last_index + 1)
+        vars(writes).setdefault("invalidated", {})[key] = True
+    ORIGINAL_ON_PROPOSAL(ordering, proposal)
 
 
 def _keep_unproposed_write(writes: WriteBuffer, key: bytes, index: int, *, is_expiry: bool = False) -> None:

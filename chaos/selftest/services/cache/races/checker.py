@@ -8,13 +8,14 @@ whether an operation has used the native protocol or that of Redis.
 Two kinds of database promise less:
 
 - One that is only in memory may miss at any time, so its misses are ignored.
-- A write-back database may lose its latest writes, and its store lags behind. Only a put that has reached the store
-  replaces a value there.
+- A write-back database may lose its latest writes in a failure, and its store lags behind. A write replaces a value for
+  good once it has reached the store. For readers of the cache it does so at once, unless a failure follows. A planned
+  handover is no failure.
 """
 
 from bisect import bisect_left, bisect_right
-from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice, pairwise
 from pathlib import Path
 from typing import NamedTuple
@@ -23,6 +24,7 @@ from tenfold.chaos.base.report.clock import format_instant
 from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.checkers.occasions import ANY_EFFECT, NodeFaults
+from tenfold.chaos.selftest.checkers.planned_successions import PlannedSuccessions
 from tenfold.chaos.selftest.checkers.result import CheckResult, Witness, breaking, build_result
 from tenfold.chaos.selftest.history import NEVER_NS, History, Operation
 from tenfold.chaos.selftest.services.cache.races.databases import (
@@ -36,7 +38,6 @@ from tenfold.chaos.selftest.services.cache.races.databases import (
     PUTS,
     READS,
     STORE_GET,
-    STORE_PUT,
     STORE_WRITES,
     WRITE_BACK_S_MAX,
     mode_of,
@@ -53,13 +54,15 @@ CURRENT = Guarantee(
 COHERENT = Guarantee(
     "coherent",
     "A write-through or write-around database and its store agree on the order of a key's writes.",
-    "A key is written through the cache and in the store at once. It is read meanwhile, and then from both.",
+    "A key is written through the cache and in the store at once, or read during a plain write or a transaction of the "
+    "store. The rarest of the three counts.",
     bug="cache-keeps-stale-copies",
+    occasions_min=15,
     service="cache",
 )
 WRITES_BACK = Guarantee(
     "writes-back",
-    "A write-back database stores its writes, and never over a newer value in the store.",
+    "A write-back database stores its writes, never over a newer one, and loses none in a planned handover.",
     "A value that was written to the cache is read from the store, which has writers of its own.",
     advice="raise --duration, on a temporary cluster with small limits",
     bug="cache-never-writes-back",
@@ -69,9 +72,10 @@ GUARANTEES = (CURRENT, COHERENT, WRITES_BACK)
 GUARANTEE_BY_MODE = {"none": CURRENT, "durable": CURRENT, "through": COHERENT, "around": COHERENT, "back": WRITES_BACK}
 EVIDENCE = {
     CURRENT: "{:,} reads after a fault returned no replaced value",
-    COHERENT: "the cache and its store agreed after {:,} races",
     WRITES_BACK: "{:,} values were written back, none over a newer one",
 }
+
+CONTENTIONS = RACE, DURING_WRITE, DURING_TRANSACTION = ("race", "during a write", "during a transaction")
 
 
 class _Proof(NamedTuple):
@@ -89,22 +93,27 @@ def check_races(history: History, path: Path) -> CheckResult:
     faults = NodeFaults(history, ANY_EFFECT)
     witnesses: list[Witness] = []
     occasions: defaultdict[Guarantee, int] = defaultdict(int)
-    reads_in_flight = 0
+    contention = Counter(dict.fromkeys(CONTENTIONS, 0))
+    successions = PlannedSuccessions(history)
     for key, operations in by_key.items():
         guarantee = GUARANTEE_BY_MODE[mode_of(key)]
-        witnesses += breaking(guarantee, islice(_Key(operations).find_wrong_reads(), 1))
+        witnesses += breaking(guarantee, islice(_Key(operations, successions).find_wrong_reads(), 1))
         succeeded = [operation for operation in operations if operation.type == "ok"]
         if guarantee is CURRENT:
             occasions[guarantee] += _count_reads_after_faults(succeeded, faults)
         elif guarantee is COHERENT:
-            occasions[guarantee] += _count_races(succeeded)
-            reads_in_flight += _count_reads_during_store_writes(succeeded)
+            contention[RACE] += _count_races(succeeded)
+            contention.update(_find_reads_during_store_writes(succeeded))
         else:
             occasions[guarantee] += len(_values(succeeded, *CACHE_PUTS) & _values(succeeded, STORE_GET))
             witnesses += breaking(guarantee, _find_unwritten(succeeded))
     evidence = {guarantee: text.format(occasions[guarantee]) for guarantee, text in EVIDENCE.items()}
-    if reads_in_flight:
-        evidence[COHERENT] += f", and in {format_count(reads_in_flight, 'read')} during a write to the store"
+    occasions[COHERENT] = min(contention.values())
+    evidence[COHERENT] = (
+        f"the cache and its store agreed after {format_count(contention[RACE], 'race')}, and after "
+        f"{format_count(contention[DURING_WRITE], 'read')} during a write to the store "
+        f"and {contention[DURING_TRANSACTION]:,} during a transaction"
+    )
     return build_result(
         history,
         path,
@@ -121,8 +130,10 @@ def check_races(history: History, path: Path) -> CheckResult:
 class _Key:
     """The operations on one key, which are given in the order of their invocations."""
 
-    def __init__(self, operations: Sequence[Operation]) -> None:
+    def __init__(self, operations: Sequence[Operation], successions: PlannedSuccessions) -> None:
         mode = mode_of(operations[0].key)
+        self._successions = successions
+        self._is_write_back = mode == "back"
         possible = [op for op in operations if op.type != "fail"]
         self._puts = {op.value: op for op in possible if op.f in PUTS}
         self._deletes = [op for op in possible if op.f in DELETES]
@@ -130,14 +141,15 @@ class _Key:
         if mode == "none":
             succeeded = [op for op in succeeded if op.f not in CACHE_READS or op.value is not None]
         self._reads = [op for op in succeeded if op.f in READS]
-        self._established_ns: dict[str | None, int] = {}
-        for op in succeeded:
-            self._established_ns[op.value] = min(op.done_ns, self._established_ns.get(op.value, NEVER_NS))
+        in_store = [op for op in succeeded if op.f in (*STORE_WRITES, STORE_GET)]
+        self._established_ns = _first_completions_ns(succeeded)
+        self._stored_ns = _first_completions_ns(in_store)
         self._proofs = [_Proof(op.invoked_ns, op) for op in succeeded]
-        if mode == "back":
-            stored = [op for op in succeeded if op.f in (STORE_PUT, STORE_GET) and op.value in self._puts]
-            self._proofs = [_Proof(self._puts[op.value].invoked_ns, op) for op in stored]
-            self._proofs.sort(key=lambda proof: proof.since_ns)
+        self._store_proofs = [_Proof(op.invoked_ns, op) for op in in_store]
+        # The store may show a value long after the cache has replaced it, so a read counts from the time of its write.
+        writes = ((op if op.f in STORE_WRITES else self._puts.get(op.value), op) for op in in_store)
+        lasting = (_Proof(write.invoked_ns, op) for write, op in writes if write is not None)
+        self._lasting_proofs = sorted(lasting, key=lambda proof: proof.since_ns)
 
     def find_wrong_reads(self) -> Iterator[Witness]:
         for read in self._reads:
@@ -151,17 +163,40 @@ class _Key:
             else:
                 yield Witness(f"{read.key}: {_describe(read)}, which nobody had written", [read])
                 continue
-            if newer := self._find_replacement(established_ns, read):
+            if newer := next(self._find_replacements(established_ns, read), None):
                 order = f"after {_describe(write)}" if write else "and nothing had deleted the key"
                 text = f"{read.key}: {_describe(read)}, although {_describe(newer)}, {order}"
                 yield Witness(text, [write, newer, read] if write else [newer, read])
 
-    def _find_replacement(self, established_ns: int, read: Operation) -> Operation | None:
-        """Return an operation that shows another value than the read's between `established_ns` and the read."""
-        first = bisect_right(self._proofs, established_ns, key=lambda proof: proof.since_ns)
-        end = bisect_left(self._proofs, read.invoked_ns, key=lambda proof: proof.since_ns)
-        between = (proof.operation for proof in self._proofs[first:end])
-        return next((op for op in between if op.done_ns < read.invoked_ns and op.value != read.value), None)
+    def _find_replacements(self, established_ns: int, read: Operation) -> Iterator[Operation]:
+        """Yield the operations that had replaced the value of a read."""
+        if not self._is_write_back:
+            yield from _other_values(self._proofs, established_ns, read)
+            return
+        yield from _other_values(self._lasting_proofs, established_ns, read)
+        if read.value is not None:
+            yield from _other_values(self._store_proofs, self._stored_ns.get(read.value, NEVER_NS), read)
+        if read.f in CACHE_READS:
+            for newer in _other_values(self._proofs, established_ns, read):
+                has_kept_memory = self._successions.has_kept_memory(read.shard, newer.invoked_ns, read.done_ns)
+                if newer.f != STORE_GET and has_kept_memory:
+                    yield newer
+
+
+def _first_completions_ns(operations: Iterable[Operation]) -> dict[str | None, int]:
+    """Return when each value was first acknowledged or read."""
+    times_ns: dict[str | None, int] = {}
+    for operation in operations:
+        times_ns[operation.value] = min(operation.done_ns, times_ns.get(operation.value, NEVER_NS))
+    return times_ns
+
+
+def _other_values(proofs: Sequence[_Proof], established_ns: int, read: Operation) -> Iterator[Operation]:
+    """Yield the operations that show another value than the read's between `established_ns` and the read."""
+    first = bisect_right(proofs, established_ns, key=lambda proof: proof.since_ns)
+    end = bisect_left(proofs, read.invoked_ns, key=lambda proof: proof.since_ns)
+    between = (proof.operation for proof in proofs[first:end])
+    return (op for op in between if op.done_ns < read.invoked_ns and op.value != read.value)
 
 
 def _acknowledged_ns(write: Operation) -> int:
@@ -211,16 +246,14 @@ def _count_reads_after_faults(succeeded: Sequence[Operation], faults: NodeFaults
     return reads
 
 
-def _count_reads_during_store_writes(succeeded: Sequence[Operation]) -> int:
-    """Count the reads of the cache that began while a write to the store was in flight."""
-    in_flight_until_ns = -1
-    reads = 0
+def _find_reads_during_store_writes(succeeded: Sequence[Operation]) -> Iterator[str]:
+    """For each read of the cache that began while a write to the store was in flight, yield the kind of that write."""
+    write = None
     for operation in succeeded:
         if operation.f in STORE_WRITES:
-            in_flight_until_ns = max(in_flight_until_ns, operation.done_ns)
-        elif operation.f in CACHE_READS:
-            reads += operation.invoked_ns < in_flight_until_ns
-    return reads
+            write = operation
+        elif operation.f in CACHE_READS and write is not None and operation.invoked_ns < write.done_ns:
+            yield DURING_TRANSACTION if write.argument == IN_TRANSACTION else DURING_WRITE
 
 
 def _count_races(succeeded: Sequence[Operation]) -> int:

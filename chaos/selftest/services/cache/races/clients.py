@@ -5,6 +5,9 @@ again. In a bound database, one of the writes often goes straight to the key-val
 between the cache and the store. A third caller reads such a key from the cache while the writes are in flight, when a
 miss could load a value that is about to be replaced. Every value is unique.
 
+A short run has few rounds, so chance does not choose their writes. A lane goes through all its `Pair`s in a random
+order, and on real nodes does so once at full speed before it adopts the run's pace.
+
 Each writer draws its protocol for a round. A Redis write is never repeated. `client.cache` retries as it does for any
 program, so the history also shows whether a retry has undone another write.
 """
@@ -14,10 +17,12 @@ from collections.abc import Sequence
 from contextlib import suppress
 from itertools import count, cycle, islice
 from random import Random
+from typing import NamedTuple
 
 import msgspec
 
 from tenfold.chaos.base.situations import Situation
+from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.selftest.history import CLUSTER, EventFields
 from tenfold.chaos.selftest.services.cache.races.databases import (
     CACHE_DELETE,
@@ -54,14 +59,14 @@ KEYS_PER_LANE = 6
 VALUE_BYTES = 400
 OPERATIONS_PER_ROUND = 6
 """The reads during the writes are not counted, because their number depends on the cluster's speed."""
-READS_DURING_WRITES_MAX = 3
+READS_DURING_WRITES_MAX = 20
+"""They usually last as long as the writes, except in an outage."""
 READ_PAUSES_S = (0.0, 0.001, 0.004)
 """One of them precedes each of those reads, so that they meet every stage of a write."""
-DELETE_SHARE = 0.15
-STORE_SHARE = 0.7
-"""The share of a bound database's rounds in which one writer uses the store."""
-TRANSACTION_SHARE = 0.3
-"""The share of the writes to the store that are transactions, which reach the log by another way."""
+HANDOVER_ROUNDS_PER_S = 20
+"""The rate of the write-back lanes together while leaders hand over, so that they always have a write to lose."""
+OPENING_KEYS = 2
+"""The first rounds keep to so few keys that these have a value to replace."""
 NATIVE_SHARE = 0.5
 """The share of rounds in which a writer uses the native protocol."""
 RECONNECT_SHARE = 0.1
@@ -74,6 +79,28 @@ SIMULATED_DEADLINE_S = 1.0
 POLL_S = 0.1
 STATISTICS_EVERY_S = 1.0
 FINAL_ATTEMPTS = 3
+
+
+class Pair(NamedTuple):
+    """The writes of a round. Without a `first`, no write of the cache covers up what the second has left behind."""
+
+    first: str | None
+    second: str
+    in_transaction: bool = False
+    """A transaction reaches the log by another way."""
+
+
+CACHE_PAIRS = (Pair(CACHE_PUT, CACHE_PUT),) * 3 + (Pair(CACHE_DELETE, CACHE_PUT), Pair(None, CACHE_DELETE))
+STORE_PAIRS = tuple(
+    Pair(first, second, in_transaction)
+    for in_transaction in (False, True)
+    for first, second in (
+        *[(CACHE_PUT, STORE_PUT), (None, STORE_PUT)] * 2,
+        (CACHE_DELETE, STORE_PUT),
+        (CACHE_PUT, STORE_DELETE),
+        (None, STORE_DELETE),
+    )
+)
 
 
 class RacingWriters(BaseWorkload):
@@ -93,6 +120,16 @@ class RacingWriters(BaseWorkload):
             for shard in ([None] if database.write == "durable" else range(1, context.shards + 1))
         ]
         self._mean_pause_s = len(self._lanes) * OPERATIONS_PER_ROUND / context.rate_per_s
+        self._handover_pause_s = min(self._mean_pause_s, context.shards / HANDOVER_ROUNDS_PER_S)
+        self._set_pace(expects_handovers=False)
+
+    def _set_pace(self, *, expects_handovers: bool) -> None:
+        for lane in self._lanes:
+            hurries = expects_handovers and lane.database.write == "back"
+            lane.set_mean_pause(self._handover_pause_s if hurries else self._mean_pause_s)
+
+    async def before_rounds(self, effects: Effect) -> None:
+        self._set_pace(expects_handovers=bool(effects & (Effect.STOPS_CLEANLY | Effect.MOVES_REPLICAS)))
 
     async def open(self) -> None:
         await self._slot.start(self._configure(self._slot.client), "configure the cache")
@@ -108,7 +145,7 @@ class RacingWriters(BaseWorkload):
             await asyncio.sleep(POLL_S)
 
     async def run(self) -> None:
-        lanes = [lane.slot.start(lane.run(self._mean_pause_s), "racing writers") for lane in self._lanes]
+        lanes = [lane.slot.start(lane.run(), "racing writers") for lane in self._lanes]
         await self._owner.run_clients([*lanes, self._slot.start(self._record_evictions(), "cache statistics")])
 
     async def _record_evictions(self) -> None:
@@ -146,7 +183,7 @@ class _Lane:
     ) -> None:
         self.slot = slot
         self._owner = owner
-        self._database = database
+        self.database = database
         self._shard = shard
         self._rng = Random(f"{context.seed}/races/{database.number}/{shard}")
         run = context.seed if context.processes is None else f"{context.processes.start_ns % 16**6:x}"
@@ -158,33 +195,48 @@ class _Lane:
         self._first = _Caller(owner, slot.client, database, shard, deadline_s)
         self._second = _Caller(owner, slot.client, database, shard, deadline_s)
         self._reader = _Caller(owner, slot.client, database, shard, deadline_s)
+        self._mean_pause_s = 0.0
+        self._has_opening = bool(database.store) and context.processes is not None
         self._unseen_in_store: set[str] = set()
         """The values that were written to the cache, and have not been read from the store."""
 
-    async def run(self, mean_pause_s: float) -> None:
-        while not await self._owner.wait_for_stop(self._rng.uniform(0, 2 * mean_pause_s)):
-            if not self._owner.quiet:
-                await self._run_round(self._rng.choice(self._keys))
+    def set_mean_pause(self, seconds: float) -> None:
+        self._mean_pause_s = seconds
 
-    async def _run_round(self, key: str) -> None:
+    async def run(self) -> None:
+        pairs = [*CACHE_PAIRS, *(STORE_PAIRS if self.database.store else ())]
+        is_opening = self._has_opening
+        while True:
+            for pair in self._rng.sample(pairs, len(pairs)):
+                pause_s = 0.0 if is_opening else self._rng.uniform(0, 2 * self._mean_pause_s)
+                if not await self._wait_for_turn(pause_s):
+                    return
+                await self._run_round(self._rng.choice(self._keys[: OPENING_KEYS if is_opening else None]), pair)
+            is_opening = False
+
+    async def _wait_for_turn(self, pause_s: float) -> bool:
+        """Pause, and then wait while the workloads rest. Return False once they stop."""
+        while not await self._owner.wait_for_stop(pause_s):
+            if not self._owner.quiet:
+                return True
+            pause_s = POLL_S
+        return False
+
+    async def _run_round(self, key: str, pair: Pair) -> None:
         rng = self._rng
         if rng.random() < RECONNECT_SHARE:
             self.disconnect()
         for caller in (self._first, self._second, self._reader):
             caller.is_native = rng.random() < NATIVE_SHARE
-        uses_store = self._database.store and rng.random() < STORE_SHARE
+        uses_store = pair.second in STORE_WRITES
         # A read finds each writer a working connection.
         await asyncio.gather(self._first.call(CACHE_GET, key), self._read(STORE_GET if uses_store else CACHE_GET, key))
-        first = CACHE_DELETE if rng.random() < DELETE_SHARE else CACHE_PUT
-        second = CACHE_PUT
-        if uses_store:
-            second = STORE_DELETE if rng.random() < DELETE_SHARE else STORE_PUT
-            self._second.uses_transaction = rng.random() < TRANSACTION_SHARE
+        self._second.uses_transaction = pair.in_transaction
         has_written = asyncio.Event()
 
         async def write_twice() -> None:
-            delay_s = rng.choice(HEAD_STARTS_S)
-            await run_together([self._write(self._first, first, key), self._write(self._second, second, key, delay_s)])
+            first = [self._write(self._first, pair.first, key)] if pair.first else []
+            await run_together([*first, self._write(self._second, pair.second, key, rng.choice(HEAD_STARTS_S))])
             has_written.set()
 
         await run_together([write_twice(), self._read_until(has_written, key)])
@@ -193,7 +245,7 @@ class _Lane:
             await self._read(STORE_GET, key)
 
     async def _read_until(self, has_written: asyncio.Event, key: str) -> None:
-        for _ in range(READS_DURING_WRITES_MAX if self._database.store else 0):
+        for _ in range(READS_DURING_WRITES_MAX if self.database.store else 0):
             await asyncio.sleep(self._rng.choice(READ_PAUSES_S))
             if has_written.is_set() or await self._reader.call(CACHE_GET, key) is None:
                 return
@@ -202,7 +254,7 @@ class _Lane:
         if delay_s:
             await asyncio.sleep(delay_s)
         value = next(self._values) if f in PUTS else ""
-        if f == CACHE_PUT and self._database.write == "back":
+        if f == CACHE_PUT and self.database.write == "back":
             self._unseen_in_store.add(value)
         if await caller.call(f, key, value) is None and f in DELETES and key in self._keys:
             self._keys[self._keys.index(key)] = next(self._new_keys)  # That delete would excuse every later miss.
@@ -218,13 +270,13 @@ class _Lane:
     async def read_back(self) -> None:
         self._second.is_native = False  # These reads name their protocol.
         for key in self._keys:
-            for f in READS if self._database.store else CACHE_READS:
+            for f in READS if self.database.store else CACHE_READS:
                 for _ in range(FINAL_ATTEMPTS):
                     if await self._read(f, key, final=True) is not None:
                         break
                 else:
                     return  # The shard has not recovered, which the cluster's own checks report.
-        if self._database.write == "back":
+        if self.database.write == "back":
             await self._wait_for_write_back(next(self._new_keys))
 
     async def _wait_for_write_back(self, key: str) -> None:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 
 from msgspec import structs
 
+from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.selftest.checkers.register import DURABLE, LINEARIZABLE, check_registers
 from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.history import History
@@ -56,6 +57,9 @@ class RedisWorkload(RegisterWorkload):
 
     async def run(self) -> None:
         await self.run_clients([super().run(), self._races.run()])
+
+    async def before_rounds(self, effects: Effect) -> None:
+        await run_together([super().before_rounds(effects), self._races.before_rounds(effects)])
 
     async def read_back(self) -> None:
         await run_together([super().read_back(), self._races.read_back()])
