@@ -110,8 +110,8 @@ Faults = Annotated[
     str,
     typer.Option(
         help=f"Inject these comma-separated faults: {', '.join(NODE_FAULTS)}, the simulator's own in "
-        "`tenfold docs reference/faults`, or the groups all, usual, planned, damage, members or none. "
-        "Default: usual and planned, plus damage and members for two in five seeds each. "
+        "`tenfold docs reference/faults`, or the groups all, usual, planned, losses, damage, members or none. "
+        "Default: usual, planned and losses, plus damage and members for two in five seeds each. "
         "A workload file gets kill, pause and partition, and kill:client, pause:client, partition:client, "
         "lost-reply:client and late-request:client. It may also get clock:client."
     ),

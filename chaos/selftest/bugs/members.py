@@ -10,6 +10,7 @@ from collections.abc import Set
 
 from tenfold.chaos.selftest.bugs.patch import Patch, collect_bugs, plant
 from tenfold.cluster.limits import Limits
+from tenfold.cluster.membership.state import MemberState
 from tenfold.cluster.raft import core, election, follower, quorum, reconfigure, replication
 from tenfold.cluster.raft import state as raft_state
 from tenfold.cluster.raft.configuration import Configuration
@@ -21,9 +22,12 @@ from tenfold.cluster.ring.shard_map import LEAVING, staying_replicas
 from tenfold.cluster.types import Role
 from tenfold.node.placement import driver, local_shards, planner, reconciler
 from tenfold.node.replication.replica import Replica
+from tenfold.proto.gen.meta_pb2 import Replica as ReplicaRow
 from tenfold.proto.gen.meta_pb2 import Shard, ShardMap
+from tenfold.proto.gen.node_pb2 import ReplicaStatus
 
 ORIGINAL_DECIDE = planner.decide
+ORIGINAL_ABANDON_FAILED_LEARNER = planner._DecisionBuilder._abandon_failed_learner
 ORIGINAL_CHANGE_VOTERS = reconciler._change_voters
 ORIGINAL_ON_SNAPSHOT = follower.on_snapshot
 ORIGINAL_IS_BOUND_BY_PROMISE = election.is_bound_by_promise
@@ -132,6 +136,22 @@ def rebalance_never_ends(
     decision = ORIGINAL_DECIDE(shard_map, plan, status, limits)
     decision.commands = [command for command in decision.commands if not command.HasField("set_rebalancing")]
     return decision
+
+
+@plant(planner._DecisionBuilder, "_abandon_failed_learner", faults="lose-target")
+def moves_wait_for_dead_targets(
+    builder: planner._DecisionBuilder, shard: Shard, learner: ReplicaRow, leader: ReplicaStatus
+) -> None:
+    """A move is not given up when its target is declared down, but only when an operator removes that."""
+    if builder._states[learner.node] is not MemberState.DOWN:
+        ORIGINAL_ABANDON_FAILED_LEARNER(builder, shard, learner, leader)
+
+
+@plant(core.HANDLERS, "on_pre_vote", faults="hide-promotion")
+def learners_ignore_candidates(state: State, message: Message) -> None:
+    """A replica supports no candidate until it has heard of its own promotion."""
+    if state.configuration.votes(state.replica):
+        election.on_pre_vote(state, message)
 
 
 @plant(local_shards, "_is_gone", faults=MEMBERSHIP_FAULTS)

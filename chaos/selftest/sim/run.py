@@ -59,7 +59,13 @@ from tenfold.chaos.selftest.sim.convergence import (
 )
 from tenfold.chaos.selftest.sim.faults.nemesis import Nemesis
 from tenfold.chaos.selftest.sim.faults.profiles import CALM, MIXED, profile_for_seed
-from tenfold.chaos.selftest.sim.faults.schedule import NON_DELAYING_KINDS, SUCCESSION, USUAL_KINDS, draw_schedule
+from tenfold.chaos.selftest.sim.faults.schedule import (
+    NON_DELAYING_KINDS,
+    RESTART_MAJORITY,
+    SUCCESSION,
+    USUAL_KINDS,
+    draw_schedule,
+)
 from tenfold.chaos.selftest.sim.faults.toolkit import Fault
 from tenfold.chaos.selftest.sim.guarantees import (
     assess_cluster,
@@ -117,6 +123,8 @@ SHUFFLED_CALLBACKS_SHARE = 0.85
 SEQUENCES_DURATION_S_MAX = 30.0
 """Sequences are short-lived, so they get only the first of a seed's random faults."""
 SCENARIOS_DURATION_S_MAX = 15.0
+SCENARIOS_SHARDS_MIN = 2
+"""Some scenarios check what happens between two shards."""
 
 
 class Further(StrEnum):
@@ -279,6 +287,8 @@ class Run:
             options.replicas, workload_class.nodes or profile.nodes or self.rng.choice(NODE_COUNTS)
         )
         shards = options.shards or workload_class.shards or profile.shards or self.rng.choice(SHARD_COUNTS)
+        if options.part == "scenarios" and not options.shards:
+            shards = max(shards, SCENARIOS_SHARDS_MIN)
         self.limits = LIGHT_LIMITS if options.is_light else DEFAULT
         if not options.shipped_limits:
             ranges = MappingProxyType({**profile.ranges, **workload_class.ranges})
@@ -683,9 +693,9 @@ class Run:
         """Boot the nodes of a random minimal quorum, kill all others, and return the quorum."""
         quorum = choose_minimal_quorum(self.cluster, self.rng)
         for name, host in self.cluster.hosts.items():
-            if name not in quorum:
+            if name not in quorum or RESTART_MAJORITY.name in self.options.kinds:
                 self.cluster.terminate(name, Termination.KILL)
-            elif host.process is None:
+            if name in quorum and host.process is None:
                 self.cluster.boot(name)
         self.transcript.note("run", f"healed: {sorted(quorum)}")
         return sorted(quorum)

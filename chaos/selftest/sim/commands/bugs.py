@@ -279,12 +279,12 @@ def case_for(seed: int, bug: Bug) -> Case:
     from tenfold.chaos.selftest.sequences.guarantee import CONFORMS, FAULT_TRANSPARENT
     from tenfold.chaos.selftest.sim.case import Case
     from tenfold.chaos.selftest.sim.commands.settings import fault_names
-    from tenfold.chaos.selftest.sim.faults.schedule import expand_groups
+    from tenfold.chaos.selftest.sim.faults.schedule import HIDE_PROMOTION, expand_groups
     from tenfold.chaos.selftest.sim.faults.staged import failovers_for
     from tenfold.chaos.selftest.sim.run import SEQUENCES_DURATION_S_MAX, Options
 
     kinds = expand_groups(fault_names(bug.faults))
-    has_long_fault = any(kind in FAULTS and FAULTS[kind].is_long for kind in kinds)
+    has_long_fault = HIDE_PROMOTION.name in kinds or any(kind in FAULTS and FAULTS[kind].is_long for kind in kinds)
     duration_s = LONG_DURATION_S if has_long_fault else DURATION_S
     options = Options(seed=seed, duration_s=duration_s, kinds=kinds, workload=bug.workload)
     if bug.found_by:

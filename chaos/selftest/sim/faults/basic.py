@@ -11,7 +11,8 @@ lasts, or how long a crashed node stays down.
 one direction of the network between two hosts. A host is the machine of a node or of a client.
 """
 
-from tenfold.chaos.selftest.sim.cluster import Termination
+from tenfold.chaos.selftest.sim.cluster import RESTART_DELAY_S, Termination
+from tenfold.chaos.selftest.sim.convergence import choose_minimal_quorum
 from tenfold.chaos.selftest.sim.faults.toolkit import (
     CLOCK_DRIFT_MAX,
     Fault,
@@ -64,6 +65,15 @@ def cut_power(toolkit: FaultToolkit, fault: Fault) -> str:
 def cut_all_power(toolkit: FaultToolkit, fault: Fault) -> str:
     """Cut the power of all running nodes at the same moment."""
     return _crash_all(toolkit, Termination.POWER, fault)
+
+
+def restart_majority(toolkit: FaultToolkit, fault: Fault) -> str:
+    """Kill all nodes, and start a minimal quorum long before the others. The recovery from all faults begins so too."""
+    quorum = choose_minimal_quorum(toolkit.cluster, rng_for(fault))
+    return ", ".join(
+        toolkit.crash(name, Termination.KILL, RESTART_DELAY_S + (0.0 if name in quorum else fault.for_s))
+        for name in toolkit.cluster.running_nodes()
+    )
 
 
 def _crash_all(toolkit: FaultToolkit, how: Termination, fault: Fault) -> str:

@@ -23,12 +23,16 @@ from tenfold.chaos.selftest.sim.runtime.channel import SimChannel
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ports import ChannelBroken
 from tenfold.cluster.ring.shard_map import shards_on
+from tenfold.cluster.types import META_SHARD
 from tenfold.proto.gen import node_pb2
+from tenfold.proto.gen.meta_pb2 import Replica
 
 HOSTS_MAX = 7
 CONCURRENT_OPERATIONS_MAX = 2
 CALL_TIMEOUT_S = 1.0
 RETRY_S = 0.3
+WAITING_SHARE = 0.5
+"""The share of lost members that are removed only after the cluster has replaced their replicas."""
 
 
 def join_node(toolkit: FaultToolkit, fault: Fault) -> str:
@@ -38,27 +42,47 @@ def join_node(toolkit: FaultToolkit, fault: Fault) -> str:
         raise NoTarget
     name = cluster.add_host()
     cluster.boot(name)
-    _start_operation(toolkit, "join", name, rebalance_after_join(cluster, name))
+    start_operation(toolkit, "join", name, rebalance_after_join(cluster, name))
     return f"{name} joins"
 
 
 def drain_node(toolkit: FaultToolkit, fault: Fault) -> str:
     """Move all replicas off a member, remove it, and take its machine away."""
     name = _pick_leaving_node(toolkit, fault)
-    _start_operation(toolkit, "drain", name, _drain_and_remove(toolkit.cluster, name))
+    start_operation(toolkit, "drain", name, drain_and_remove(toolkit.cluster, name))
     return f"{name} is drained, to be taken away"
 
 
 def lose_node(toolkit: FaultToolkit, fault: Fault) -> str:
-    """Take a machine and its disk away without warning, then remove the member. Its replicas are rebuilt elsewhere."""
+    """Take a machine and its disk away without warning, and remove the member, at once or after the repair."""
     cluster = toolkit.cluster
     name = _pick_leaving_node(toolkit, fault)
     if not can_damage(cluster, name) or not cluster.hosts[name].has_served:
         raise NoTarget
-    cluster.retire_as_lost(name)
-    # "bury" is this fault's name in schedules and transcripts.
-    _start_operation(toolkit, "bury", name, _remove(cluster, name))
+    lose_for_good(toolkit, name, waits_for_repair=fault.draws[1] < WAITING_SHARE)
     return f"{name} is gone for good"
+
+
+def lose_for_good(toolkit: FaultToolkit, name: str, *, waits_for_repair: bool) -> None:
+    """Take a machine away, and remove the member. Only `waits_for_repair` shows that the cluster needs no operator."""
+    cluster = toolkit.cluster
+
+    async def remove() -> None:
+        while waits_for_repair and _awaits_repair(cluster, name):
+            await asyncio.sleep(RETRY_S)
+        await _remove(cluster, name)
+
+    cluster.retire_as_lost(name)
+    start_operation(toolkit, "bury", name, remove())  # That is the fault's name in schedules and transcripts.
+
+
+def _awaits_repair(cluster: SimCluster, name: str) -> bool:
+    """A voter of the metadata shard may stay, because no other member need be without one."""
+    return any(
+        replica.node == name and (row.id != META_SHARD or replica.stage == Replica.LEARNER)
+        for row in cluster.shard_map().shards
+        for replica in row.replicas
+    )
 
 
 def change_replication_factor(toolkit: FaultToolkit, fault: Fault) -> str:
@@ -73,12 +97,12 @@ def change_replication_factor(toolkit: FaultToolkit, fault: Fault) -> str:
         raise NoTarget
     replicas = pick(factors, fault.draws[0])
     cluster.replication_factor = max(cluster.replication_factor, replicas)
-    _start_operation(toolkit, "replicas", str(replicas), _set_replicas(cluster, replicas))
+    start_operation(toolkit, "replicas", str(replicas), _set_replicas(cluster, replicas))
     return f"the replication factor becomes {replicas}"
 
 
 def _is_operator_busy(toolkit: FaultToolkit) -> bool:
-    return len(toolkit.membership_operations) >= CONCURRENT_OPERATIONS_MAX
+    return len(toolkit.membership_operations) >= CONCURRENT_OPERATIONS_MAX or toolkit.waiting_replacements > 0
 
 
 def _pick_leaving_node(toolkit: FaultToolkit, fault: Fault) -> str:
@@ -89,7 +113,7 @@ def _pick_leaving_node(toolkit: FaultToolkit, fault: Fault) -> str:
     return pick(candidates, fault.draws[0])
 
 
-def _start_operation(toolkit: FaultToolkit, kind: str, node_name: str, work: Coroutine[Any, Any, None]) -> None:
+def start_operation(toolkit: FaultToolkit, kind: str, node_name: str, work: Coroutine[Any, Any, None]) -> None:
     """Run `work` in the operator's process. It counts against `CONCURRENT_OPERATIONS_MAX` until it is done.
 
     `kind` is the name of the fault, and `node_name` is the node that joins or leaves.
@@ -125,7 +149,7 @@ async def _set_replicas(cluster: SimCluster, replicas: int) -> None:
     cluster.replication_factor = replicas
 
 
-async def _drain_and_remove(cluster: SimCluster, name: str) -> None:
+async def drain_and_remove(cluster: SimCluster, name: str) -> None:
     """Drain a member, wait until it holds no replicas, remove it, and take its machine away.
 
     The cluster refuses a drain while too many nodes are down. Every refusal is retried, so one that never ends is

@@ -19,7 +19,7 @@ RECEIVER_SHARE = 0.6
 """The share of attacks on a snapshot that hit its receiver, and not the leader."""
 CHANGE_STEPS = 3
 """A move adds a learner, enters a joint configuration, and leaves it."""
-CHANGING_KINDS = ("join", "drain", "bury", "replicas", "wipe")
+CHANGING_KINDS = ("join", "drain", "bury", "replicas", "wipe", "lose-target", "hide-promotion")
 IDLE_POLL_S = 0.05
 """The polling interval until a fault of those kinds has given the cluster a reason to move replicas."""
 

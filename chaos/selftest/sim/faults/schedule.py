@@ -29,6 +29,7 @@ from tenfold.chaos.selftest.sim.faults import (
     basic,
     damage,
     membership,
+    moves,
     planned,
     reconfiguration,
     replication,
@@ -122,6 +123,10 @@ AT_STEP = FaultKind("at-step", 1.0, (0.05, 2.0), planned.attack_at_change_step)
 """These three attack the cluster's planned work; see `planned.py`. The last needs membership changes."""
 MOVE_ALL = FaultKind("move-all", 1.0, (0.05, 1.0), basic.change_all_addresses)
 """Restarts every node at a new address. It is rare because it ends whatever other faults have built up."""
+LOSE_TARGET = FaultKind("lose-target", 1.0, (0.0, 0.0), moves.lose_move_target)
+HIDE_PROMOTION = FaultKind("hide-promotion", 1.0, (0.0, 0.0), moves.hide_promotion)
+"""These two attack moves that they start themselves; see `moves.py`."""
+RESTART_MAJORITY = FaultKind("restart-majority", 1.0, (3.0, 12.0), basic.restart_majority)
 SUCCESSION = FaultKind("succession", 1.0, (0.0, 0.0), traps.depose_successive_leaders)
 """Tests what leaders keep only in memory. It is in no group, so it runs only if the user or the workload names it."""
 SUCCESSION_SHARE = 1 / 3
@@ -152,6 +157,9 @@ RARE_FAULTS = (
     RareFaults((MOVE_ALL,), latest_first_s=42.0, mean_pause_s=40.0),
     RareFaults((AT_TRANSFER, AT_INSTALL), latest_first_s=5.0, mean_pause_s=5.0),
     RareFaults((AT_STEP,), latest_first_s=2.0, mean_pause_s=6.0),
+    RareFaults((LOSE_TARGET,), latest_first_s=5.0, mean_pause_s=90.0),
+    RareFaults((HIDE_PROMOTION,), latest_first_s=30.0, mean_pause_s=60.0),
+    RareFaults((RESTART_MAJORITY,), latest_first_s=30.0, mean_pause_s=60.0),
 )
 OWN_KINDS = (*COMMON_KINDS, *DAMAGE_KINDS, *(kind for rare in RARE_FAULTS for kind in rare.kinds), SUCCESSION)
 SHARED_KINDS = tuple(
@@ -177,15 +185,18 @@ CLIENT_KINDS = tuple(kind for rare in CLIENT_FAULTS for kind in rare.kinds)
 ALL_KINDS = MappingProxyType({kind.name: kind for kind in (*OWN_KINDS, *SHARED_KINDS, *CLIENT_KINDS)})
 USUAL_KINDS = (*(kind.name for kind in COMMON_KINDS), MOVE_ALL.name)
 PLANNED_KINDS = (AT_TRANSFER.name, AT_INSTALL.name, AT_STEP.name)
+LOSS_KINDS = (LOSE_TARGET.name, HIDE_PROMOTION.name, RESTART_MAJORITY.name)
 GROUPS = MappingProxyType(
     {
         "all": (
             *USUAL_KINDS,
             *(kind.name for kind in (*DAMAGE_KINDS, *STOPPED_FILE_KINDS, *MEMBERSHIP_KINDS, AT_CHANGE)),
             *PLANNED_KINDS,
+            *LOSS_KINDS,
         ),
         "usual": USUAL_KINDS,
         "planned": PLANNED_KINDS,
+        "losses": LOSS_KINDS,
         "none": (),
         "damage": tuple(kind.name for kind in (*DAMAGE_KINDS, *STOPPED_FILE_KINDS)),
         "members": (*(kind.name for kind in MEMBERSHIP_KINDS), AT_CHANGE.name),
@@ -209,18 +220,20 @@ GROUPS = MappingProxyType(
     }
 )
 """The groups of kinds that `--faults` accepts. "prompt" has the usual faults that delay no message."""
-NON_DELAYING_KINDS = frozenset({*GROUPS["prompt"], *GROUPS["damage"], *GROUPS["members"]} - {AT_CHANGE.name})
+NON_DELAYING_KINDS = frozenset(
+    {*GROUPS["prompt"], *GROUPS["damage"], *GROUPS["members"], *LOSS_KINDS} - {AT_CHANGE.name, HIDE_PROMOTION.name}
+)
 """Faults that never delay a message.
 
 The age of stale reads is checked only under these, because a replica measures it from when the leader's
 message arrives, not from when it was sent.
 """
 MIXES = (
-    ("usual", "planned"),
-    ("usual", "planned", "damage"),
-    ("usual", "planned", "members"),
+    ("usual", "planned", "losses"),
+    ("usual", "planned", "losses", "damage"),
+    ("usual", "planned", "losses", "members"),
     ("all",),
-    ("prompt",),
+    ("prompt", LOSE_TARGET.name, RESTART_MAJORITY.name),
 )
 """The combinations of groups that seeds use in turn if `--faults` is not given."""
 

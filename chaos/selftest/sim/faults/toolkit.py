@@ -125,6 +125,8 @@ class FaultToolkit:
         """The configuration changes that `reconfiguration.py` has attacked, each of which it attacks only once."""
         self.membership_operations: dict[str, str] = {}
         """Maps each node that is joining or leaving to the kind of that operation; see `membership.py`."""
+        self.waiting_replacements = 0
+        """How many faults of `moves.py` wait for those to end. No other operation begins before them."""
         self.operator = Process("operator", HostClock(cluster.loop))
         """The process of the simulated administrator, who adds and removes nodes."""
         self._recorder = recorder
