@@ -93,11 +93,14 @@ def check_cluster(
     nodes: int, replicas: int, shards: int, zone_names: list[str], topology: Topology, kinds: tuple[str, ...]
 ) -> None:
     """Raise InvalidArgument unless such a cluster is valid and suits these kinds of faults."""
+    from tenfold.chaos.selftest.experiment.options import REPLICAS_MIN
     from tenfold.cluster.local.cluster_file import check_settings
 
     check_settings(nodes, replicas, shards, zone_names, topology)
     if "zone" in kinds and min(replicas, len(set(zone_names[:nodes]))) < ZONES_MIN:
         raise invalid("zones", f"the fault zone needs {ZONES_MIN} replicas and as many zones, as in --zones a,b,c")
+    if replicas < REPLICAS_MIN and (attacks := {"lose-target", "hide-promotion"}.intersection(kinds)):
+        raise invalid("replicas", f"the fault {min(attacks)} needs at least {REPLICAS_MIN}, not {replicas}")
     if "replicas" in kinds and replicas == nodes:
         raise invalid("nodes", f"{nodes}, must be more than --replicas so that the replication factor can rise")
 

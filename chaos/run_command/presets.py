@@ -18,10 +18,10 @@ QUICK_DEFAULTS = {"duration": "10s", "rounds": 1}
 DEFAULT_PRESET = "services"
 PRESETS = {
     "services": Preset(
-        "The six core services under kills, pauses, partitions, a power cut and damaged files.",
+        "The six core services under kills, pauses, partitions, a power cut, damaged files and a move.",
         {
             "workload": "kv,lock,queue,stream,blob,redis",
-            "faults": "kill,pause,partition,power,damage",
+            "faults": "kill,pause,partition,power,damage,replace",
             "nodes": 3,
             "shards": 2,
             "duration": "35s",

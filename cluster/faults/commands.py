@@ -21,21 +21,32 @@ TOP_LEVEL_FAULTS = ("kill", "pause")
 _OF_NODES = ("kill", "pause", "partition", "latency", "bandwidth", "loss", "slow-disk", "disk-full", "clock")
 _LONG = ("stalled-disk", "flapping", "chain", "star")
 _IN_ROUNDS = ("damage", "members", "rolling", "wipe", "zone", "replicas", "standby", "kill-all", "power", "corrupt")
+_OF_MOVES = ("lose-target", "hide-promotion")
 _OF_HTTP_REQUESTS = ("double-submit", "overlap", "resend")
 _ONLY_SIMULATED = """
     kill-leader power-all stop pause-leader isolate deafen split client-partition reset linger clog stall-disk
     stall-state failed-sync unreadable clock-jump clock-rate move at-election at-vote at-commit at-flush at-sync
     at-roll at-snapshot hunt seesaw strand old-leader slow-answers rival old-word client-away laggard lost-answers
     move-all flip stale-block flip-sealed corrupt older-folder join drain bury at-change succession
-    at-transfer at-install at-step late-request:client clock:client
+    at-transfer at-install at-step restart-majority late-request:client clock:client
 """
 FAULTS_BY_COMMAND: Mapping[str, tuple[str, ...]] = MappingProxyType(
     {
         BY_HAND: tuple(Kind),
         EXPLORE: (*sorted(ENDPOINT_KINDS), "lose-request", "all-retries", "crash", "race", "stall", *_OF_HTTP_REQUESTS),
         TEST: (*TOP_LEVEL_FAULTS, "power", "wipe", "corrupt", *_LONG, *Kind),
-        RUN: (*_OF_NODES, *_LONG, "client-partition", "holder", *_IN_ROUNDS),
-        SIMULATE: (*_OF_NODES, *_LONG, "damage", "members", "wipe", "replicas", "power", *_ONLY_SIMULATED.split()),
+        RUN: (*_OF_NODES, *_LONG, "client-partition", "holder", *_IN_ROUNDS, "replace", *_OF_MOVES),
+        SIMULATE: (
+            *_OF_NODES,
+            *_LONG,
+            "damage",
+            "members",
+            "wipe",
+            "replicas",
+            "power",
+            *_OF_MOVES,
+            *_ONLY_SIMULATED.split(),
+        ),
     }
 )
 """The standard names that each command accepts."""

@@ -4,13 +4,17 @@ To destroy a node is to kill it and delete its data. To drain a node is to move 
 """
 
 import asyncio
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING
 
 from tenfold.chaos.nemesis.effects import Effect, Step
 from tenfold.chaos.nemesis.fault import Fault
 from tenfold.chaos.nemesis.schedules.rounds import STEP_TIMEOUT_S, FaultRounds
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.local.health import changing_shards, voters_by_shard
+
+if TYPE_CHECKING:
+    from tenfold.cluster.local.local_cluster import LocalCluster
 
 NODES_ADDED = 2
 """A round of membership changes removes two nodes, so it adds two first."""
@@ -40,7 +44,6 @@ class MembershipChanges(FaultRounds):
     async def run_round(self) -> None:
         cluster = self._cluster
         steps = self._steps
-        replication_factor = (await cluster.shard_map()).replication_factor
         added = await steps.run("add", f"{NODES_ADDED} nodes", cluster.add(NODES_ADDED), within_s=STEP_TIMEOUT_S)
         await steps.run("rebalance", ", ".join(added), self._disturbed(cluster.rebalance()), within_s=STEP_TIMEOUT_S)
         # A sample of only two nodes would draw fewer random numbers, and so change the later rounds of every seed.
@@ -49,7 +52,8 @@ class MembershipChanges(FaultRounds):
         self._keep_log(dead)
         async with self._restoring_files(dead):
             await steps.run("kill", dead, cluster.destroy(dead), note=DESTROYED_NOTE)
-            await steps.run(REPAIR_STEP, dead, self._wait_for_repair(dead, replication_factor), within_s=STEP_TIMEOUT_S)
+            repair = wait_for_repair(cluster, dead, self._progress)
+            await steps.run(REPAIR_STEP, dead, repair, within_s=STEP_TIMEOUT_S)
             await steps.run("remove", dead, cluster.remove(dead, allow_loss=True), within_s=STEP_TIMEOUT_S)
         await steps.run("drain", leaving, self._disturbed(cluster.drain(leaving)), within_s=STEP_TIMEOUT_S)
         self._keep_log(leaving)
@@ -58,21 +62,21 @@ class MembershipChanges(FaultRounds):
     def _disturbed(self, move: Awaitable[object]) -> Awaitable[object]:
         return move if self.ambush is None else self.ambush.partition_during(move)
 
-    async def _wait_for_repair(self, dead: str, replication_factor: int) -> None:
-        """Wait until no replica is on `dead`, no replica is moving, and every shard has enough voters."""
-        voters_min = min(replication_factor, REPAIRED_VOTERS_MIN)
-        while True:
-            try:
-                # Unlike `shard_map`, this does not fall back to the initial map.
-                shard_map = await self._cluster.fetch_shard_map()
-            except TenfoldError as error:  # no node can answer at the moment
-                self._progress(error.message)
-            else:
-                is_replicated = all(len(nodes) >= voters_min for nodes in voters_by_shard(shard_map).values())
-                is_vacated = all(replica.node != dead for shard in shard_map.shards for replica in shard.replicas)
-                if is_vacated and is_replicated and not changing_shards(shard_map):
-                    return
-            await asyncio.sleep(POLL_S)
+
+async def wait_for_repair(cluster: LocalCluster, dead: str, progress: Callable[[str], None]) -> None:
+    """Wait until no replica is on `dead`, no replica is moving, and every shard has enough voters."""
+    while True:
+        try:
+            shard_map = await cluster.fetch_shard_map()  # Unlike `shard_map`, it does not fall back to the initial map.
+        except TenfoldError as error:  # no node can answer at the moment
+            progress(error.message)
+        else:
+            voters_min = min(shard_map.replication_factor, REPAIRED_VOTERS_MIN)
+            is_replicated = all(len(nodes) >= voters_min for nodes in voters_by_shard(shard_map).values())
+            is_vacated = all(replica.node != dead for shard in shard_map.shards for replica in shard.replicas)
+            if is_vacated and is_replicated and not changing_shards(shard_map):
+                return
+        await asyncio.sleep(POLL_S)
 
 
 class Members(Fault):

@@ -23,6 +23,9 @@ from tenfold.cluster.topology import Topology
 
 HEAD_START_S = 2.0
 """After all nodes were down, one runs alone for this long, so that clients reach a node without a majority."""
+WITHOUT_MINORITY_S_MIN = 1.0
+"""The last node then stays down for at least this long after the others have elected leaders."""
+REPLICAS_MIN = 3
 PENDING_SYNCS = 2
 """For how many slow syncs the probes write before a staged power cut."""
 AFTERMATH_S = 1.0
@@ -30,7 +33,7 @@ AFTERMATH_S = 1.0
 
 
 class MassKills(FaultRounds):
-    """Kills all nodes in one round and a majority in the next, and starts them again."""
+    """Kills all nodes in one round and a majority in the next, and starts them again. A majority must serve alone."""
 
     weight = 0.25
     repeats_idle = True
@@ -76,17 +79,28 @@ class MassKills(FaultRounds):
         await self._aim_at(nodes)
         note = await self._steps.run_on_all("kill", nodes, self._take_down(nodes), joint_fault=self.evidence)
         self._steps.record_joint_fault(self.evidence, nodes, note)
-        await self._steps.run_on_all("restart", nodes, self._restart(nodes))
+        await self._restart(nodes)
 
     async def _aim_at(self, nodes: Sequence[str]) -> None:
         if self.ambush is not None and (situation := next(self._next_aims)):
             await self.ambush.freeze(nodes, situation)
 
     async def _restart(self, nodes: Sequence[str]) -> None:
-        if len(nodes) == len(self._cluster.nodes) > 1 and not self.is_brief:
-            await self._restart_one_first(nodes)
+        cluster = self._cluster
+        if len(nodes) < len(cluster.nodes) or len(nodes) == 1 or self.is_brief:
+            await self._steps.run_on_all("restart", nodes, cluster.restart(*nodes, wait=False))
+        elif min(len(nodes), cluster.settings.replication_factor) < REPLICAS_MIN:
+            await self._steps.run_on_all("restart", nodes, self._restart_one_first(nodes))
         else:
-            await self._cluster.restart(*nodes, wait=False)
+            *majority, last = nodes
+            await self._steps.run_on_all("restart", majority, self._restart_one_first(majority))
+            await self._restart_late(last)
+
+    async def _restart_late(self, node: str) -> None:
+        """Let the other nodes serve without one that they have not heard from since their start."""
+        await self._wait_for_leaders()
+        await asyncio.gather(self.exercise(), asyncio.sleep(WITHOUT_MINORITY_S_MIN))
+        await self._steps.run("restart", node, self._cluster.restart(node, wait=False))
 
     async def _restart_one_first(self, nodes: Sequence[str]) -> None:
         first, *others = nodes
@@ -147,7 +161,7 @@ class PowerCuts(MassKills):
         followers = [node for node in nodes if node != failover.node]
         await self._steps.run_on_all("restart", followers, self._restart_one_first(followers))
         await failover.wait_for_successors(cluster)
-        await self._steps.run("restart", failover.node, cluster.restart(failover.node, wait=False))
+        await self._restart_late(failover.node)
 
     async def _cut_during_syncs(self, nodes: Sequence[str], failover: Failover) -> str:
         followers = tuple(node for node in nodes if node != failover.node)

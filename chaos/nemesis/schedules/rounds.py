@@ -8,7 +8,7 @@ the cluster has as many nodes as before, and every shard is fully replicated.
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Container, Sequence
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from typing import TYPE_CHECKING, Protocol
 
 from tenfold.chaos.base.convergence import wait_until_converged
@@ -22,6 +22,9 @@ if TYPE_CHECKING:
     from tenfold.cluster.local.local_cluster import LocalCluster
 
 STEP_TIMEOUT_S = 120.0
+ELECTION_WAIT_S = 30.0
+"""It outlasts the time in which a majority must answer, so `cluster-available` judges a shard that needs longer."""
+POLL_S = 0.1
 LEAD_IN_S = 2.5
 """How long the clients write before a fault that can destroy data, so that there is something to lose."""
 
@@ -67,6 +70,8 @@ class FaultRounds:
     """Whether a workload uses more than the core services, which may fail over more slowly."""
     must_end: Callable[[], bool] = staticmethod(lambda: False)
     """Returns whether no further round may start."""
+    exercise: Callable[[], Awaitable[None]] = staticmethod(lambda: asyncio.sleep(0))
+    """Runs the generated steps that are due after a fault, if the run has a budget for them."""
     crashed_nodes: Container[str] = ()
     """The nodes that have crashed so far. A round does not wait for one that is down."""
 
@@ -131,6 +136,14 @@ class FaultRounds:
         await self._wait_until_converged()
         for node in nodes:
             self._steps.record_recovery(node)
+
+    async def _wait_for_leaders(self) -> None:
+        """Give the running nodes the time to elect a leader for every shard."""
+        shards = len((await self._cluster.shard_map()).shards)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(ELECTION_WAIT_S):
+                while len(await self._cluster.leaders()) < shards:
+                    await asyncio.sleep(POLL_S)
 
     async def _wait_until_converged(self) -> None:
         await wait_until_converged(self._cluster, STEP_TIMEOUT_S, self.crashed_nodes)

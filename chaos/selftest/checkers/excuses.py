@@ -8,6 +8,7 @@ That extension is limited. A failure that only more lag would excuse proves noth
 from fnmatch import fnmatchcase
 from functools import cached_property
 
+from tenfold.chaos.nemesis.catalog import has_effect
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_fault_periods
 from tenfold.chaos.selftest.checkers.fault_reach import damages_only_blobs
@@ -103,7 +104,7 @@ class Excuses:
     def _members_at(self, time_ns: int) -> set[str] | None:
         """Return the nodes of the cluster at that time, or None if the history does not name them all.
 
-        The header names the first nodes. The nodes of an `add` step are named by the `rebalance` step that follows it.
+        The header names the first nodes. The nodes of an `add` step are named by the next step that moves replicas.
         """
         first_nodes = self._history.header.cluster.get("nodes")
         if not first_nodes or not isinstance(first_nodes, list):
@@ -115,7 +116,7 @@ class Excuses:
                 continue
             if event.f == "add":
                 has_unnamed_nodes = True
-            elif event.f == "rebalance" and has_unnamed_nodes:
+            elif has_unnamed_nodes and has_effect(event.f, Effect.MOVES_REPLICAS):
                 members.update(event.node.split(", "))
                 has_unnamed_nodes = False
             elif event.f == "remove" and event.type == "ok":

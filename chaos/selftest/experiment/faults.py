@@ -21,6 +21,7 @@ from tenfold.chaos.nemesis.failover import Moment
 from tenfold.chaos.nemesis.faults.clock import ClockFaults
 from tenfold.chaos.nemesis.faults.holders import TimedHolders, ZoneHolders
 from tenfold.chaos.nemesis.faults.process import Kill, Pause
+from tenfold.chaos.nemesis.faults.replacements import Replace
 from tenfold.chaos.nemesis.runner import Nemesis
 from tenfold.chaos.nemesis.schedules.moments import MomentStager
 from tenfold.chaos.nemesis.schedules.random import RandomSchedule, plan_faults
@@ -34,7 +35,7 @@ from tenfold.chaos.selftest.experiment.idle import inject_while_idle
 from tenfold.chaos.selftest.experiment.options import Options
 from tenfold.chaos.selftest.experiment.phases import HEAL_TIMEOUT_S
 from tenfold.chaos.selftest.experiment.sharing import HostSharing
-from tenfold.chaos.selftest.experiment.tour import plan_tour
+from tenfold.chaos.selftest.experiment.tour import Stop, plan_tour
 from tenfold.chaos.selftest.history import FAILED_FAST, Recorder
 from tenfold.chaos.selftest.progress import Notice, Phase
 from tenfold.chaos.selftest.recovery.monitor import RecoveryMonitor
@@ -79,7 +80,7 @@ class FaultPhase:
     must_end: asyncio.Event = field(default_factory=asyncio.Event)
     """Once it is set, no further fault begins."""
     inspect: Callable[[], Awaitable[None]] = _do_nothing
-    """Checks that the cluster has made up for the tour. The workloads are idle."""
+    """Checks that the cluster has made up for the faults of the tour so far. The workloads rest."""
     moments: Mapping[Moment, FailoverProbes] = field(default_factory=dict)
     """The moments to stage, with their probes."""
 
@@ -141,6 +142,7 @@ class FaultPhase:
         rounds.zone_holders = next((load for load in self.workloads if isinstance(load, ZoneHolders)), None)
         rounds.has_extensions = not set(options.workloads).issubset(CORE_SERVICES)
         rounds.must_end = self.must_end.is_set
+        rounds.exercise = partial(self._sharing.sprint, self.must_end.is_set)
         rounds.crashed_nodes = self.monitor.crashed_nodes
         effects = step_named(rounds.evidence).effects
         await run_together(workload.before_rounds(effects) for workload in self.workloads)
@@ -218,7 +220,7 @@ class FaultPhase:
         wanted = self.probes.wanted_shards if self.probes else shards
         staged_shard = min(wanted)
         other_shards = itertools.cycle([shard for shard in shards if shard != staged_shard] or shards)
-        for fault, is_planned_staged in stops:
+        for (fault, is_planned_staged), following in itertools.zip_longest(stops, stops[1:]):
             self.progress(next(phases))
             # A quick run repeats no failover, so its second kill stands in for a first that no probe has met.
             stands_in = self.options.is_quick and self.probes is not None and self.probes.have_all_missed
@@ -227,12 +229,22 @@ class FaultPhase:
             # The probes of a pause must reach the deposed leader within an election timeout of its return.
             async with self._sharing.expecting_fault(holds_to_end=fault.kind is Pause):
                 await schedule.run_alone(fault, may_stage=is_staged)
-            await self._sharing.sprint(self.must_end.is_set)
+            await self._look_after_stop(following)
             if self.probes is not None and is_staged:
                 self.probes.keep_to_missed()
         if self.probes is not None and now_s() - began_s < self.options.schedule_s:
             self.probes.include_all()
         return now_s() - began_s
+
+    async def _look_after_stop(self, following: Stop | None) -> None:
+        """Sprint, except at the end of a tour that leaves this time to the replacement of a node.
+
+        The nodes compare their files again when one restarts, so an earlier omission shows only before the next kill.
+        """
+        if following is None and Replace.name in self.options.faults:
+            return
+        inspections = [self.inspect()] if following is not None and following.fault.kind is Kill else []
+        await run_together([self._sharing.sprint(self.must_end.is_set), *inspections])
 
     async def _finish_schedule(self, schedule: RandomSchedule) -> None:
         """Repeat the failovers that probes have missed, and kill a leader of idle services.

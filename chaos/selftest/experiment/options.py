@@ -13,8 +13,9 @@ from tenfold.chaos.selftest.workloads.registry import DEFAULT_WORKLOAD
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology
 
+DESTROYING_FAULTS = frozenset({"members", "lose-target"})
 REPAIR_AFTER_S = 3.0
-"""With membership changes, how long a node may be away before its replicas are rebuilt elsewhere."""
+"""With those faults, how long a node may be away before its replicas are rebuilt elsewhere."""
 REPAIR_AFTER_S_WITH_OTHER_FAULTS = 20.0
 """The same delay if other faults run too. It is longer, so that a temporary fault does not start a repair."""
 RATE_PER_S = 800.0
@@ -199,9 +200,10 @@ class Options(msgspec.Struct, frozen=True):
     @property
     def repair_after_s(self) -> float | None:
         """How long a node may be away before its replicas are rebuilt elsewhere, or None to use the default."""
-        if "members" not in self.faults:
+        if DESTROYING_FAULTS.isdisjoint(self.faults):
             return None
-        repair_after_s = REPAIR_AFTER_S if self.all_faults == ["members"] else REPAIR_AFTER_S_WITH_OTHER_FAULTS
+        is_only_destruction = DESTROYING_FAULTS.issuperset(self.all_faults)
+        repair_after_s = REPAIR_AFTER_S if is_only_destruction else REPAIR_AFTER_S_WITH_OTHER_FAULTS
         later_suspicion_ms = self.topology.limits(DEFAULT).suspect_after_ms - DEFAULT.suspect_after_ms
         return repair_after_s + later_suspicion_ms / 1000
 

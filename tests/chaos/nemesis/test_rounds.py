@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock, Mock, call
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -59,19 +59,32 @@ def test_a_step_that_fails_or_hangs_is_raised_and_recorded(
 
 
 @pytest.mark.parametrize(
-    ("is_brief", "restarts"),
-    [(False, [call("n1", wait=False), call("n2", "n3", wait=False)]), (True, [call("n1", "n2", "n3", wait=False)])],
+    ("is_brief", "replicas", "expected"),
+    [
+        (False, 3, [("n1",), ("n2",), "no leader", "elected", "exercised", ("n3",)]),
+        (False, 1, [("n1",), ("n2", "n3")]),
+        (True, 3, [("n1", "n2", "n3")]),
+    ],
 )
-def test_after_all_nodes_were_down_one_starts_first_unless_the_run_is_brief(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_brief: bool, restarts: list[Any]
+def test_after_all_nodes_were_down_a_majority_serves_alone_unless_the_run_is_brief(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_brief: bool, replicas: int, expected: list[object]
 ) -> None:
+    steps: list[object] = []
+
+    async def leaders() -> dict[int, str]:
+        steps.append("elected" if "no leader" in steps else "no leader")
+        return {0: "n1", 1: "n1"} if "elected" in steps else {0: "n1"}
+
     monkeypatch.setattr(FaultRounds, "_wait_until_converged", AsyncMock())
-    cluster = AsyncMock(nodes=["n1", "n2", "n3"])
+    cluster = AsyncMock(nodes=["n1", "n2", "n3"], settings=Mock(replication_factor=replicas), leaders=leaders)
+    cluster.shard_map = FakeCluster(shards=1).shard_map
+    cluster.restart.side_effect = lambda *nodes, wait: steps.append(nodes)
     with Recorder(tmp_path / "h", make_header(1, {}, {})) as recorder:
         rounds = outages.MassKills(cluster, recorder)
         rounds.is_brief = is_brief
+        rounds.exercise = AsyncMock(side_effect=lambda: steps.append("exercised"))
         virtual_time.run(rounds.run(0.0))
-    assert cluster.restart.await_args_list == restarts
+    assert steps == expected
 
 
 def test_the_first_power_cut_meets_slow_syncs_and_the_old_leader_returns_after_the_election(
@@ -95,6 +108,7 @@ def test_the_first_power_cut_meets_slow_syncs_and_the_old_leader_returns_after_t
         return 0
 
     monkeypatch.setattr(FaultRounds, "_wait_until_converged", AsyncMock())
+    monkeypatch.setattr(FaultRounds, "_wait_for_leaders", AsyncMock())
     monkeypatch.setattr(outages, "cut_power", cut_power)
     monkeypatch.setattr(outages.PowerCuts, "_nodes_sync", True)
     cluster = AsyncMock(nodes=["n1", "n2", "n3"], launcher=Mock(), leaders=leaders, faults=Mock(add=add_rule))

@@ -3,7 +3,7 @@
 import asyncio
 import io
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -49,6 +49,7 @@ def run_faults(options, *, end_after_s=None):
         recorder.fault_listeners.append(events.append)
         nemesis = Nemesis(RealTarget(cluster), recorder)
         phase = FaultPhase(cluster, options, nemesis, recorder, Mock(), [], None, None, Path(), print)
+        phase.inspect = AsyncMock(side_effect=lambda: recorder.record_fault("info", "inspection"))
         if end_after_s is not None:
             loop.call_later(end_after_s, phase.must_end.set)
         await phase.run()
@@ -66,6 +67,12 @@ def test_a_tour_has_each_kind_alone_with_the_kills_first_and_hits_several_shards
     assert [event.f.removesuffix("-both") for event in injected] == ["kill", "kill", "pause", "latency"]
     assert "1" in injected[0].note and "2" in injected[1].note
     assert all(len(down) == 1 for down in cluster.most_down)
+
+
+def test_a_tour_inspects_what_a_kill_has_left_before_the_next_restart_repairs_it():
+    _, events, _ = run_faults(Options(duration_s=1.0, is_quick=True))
+    steps = [event.f for event in events if event.type != "invoke" and event.f in ("kill", "recovered", "inspection")]
+    assert steps == ["kill", "recovered", "inspection", "kill", "recovered"]
 
 
 @pytest.mark.parametrize("end_after_s", [0.0, 1.2, 4.0])

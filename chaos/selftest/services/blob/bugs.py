@@ -30,6 +30,7 @@ from tenfold.proto.gen.blob_pb2 import BlobAnswer, BlobBody, BlobObject, BlobRes
 
 ORIGINAL_PUT = Objects.put
 ORIGINAL_CHECK_WRITE_CONDITIONS = ObjectVersions.check_write_conditions
+ORIGINAL_POLL = Repairer._poll
 ORIGINAL_CONFIRM = handover.Handover._confirm
 ORIGINAL_LIST_CHUNKS = ChunkService.list
 ORIGINAL_LIST = Objects.list
@@ -85,6 +86,17 @@ def checksums_say_nothing(block: bytes) -> bytes:
 @plant(Repairer, "_fetch_file", needs_processes=UNCHECKED_REPAIR)
 async def files_are_never_repaired(repairer: Repairer, name: str, survey: Survey) -> None:
     """A node does not fetch the files that it lacks."""
+
+
+@plant(Repairer, "_poll", needs_processes=UNCHECKED_REPAIR)
+async def missed_files_stay_missing(repairer: Repairer, survey: Survey, node: str, fetch_at_s: float) -> bool:
+    """A node that returns with its files fetches only those that its peers get from then on."""
+    has_returned = vars(repairer).setdefault("has_returned", bool(repairer._chunks.names))
+    missing = repairer._missing.copy()
+    is_complete = await ORIGINAL_POLL(repairer, survey, node, fetch_at_s)
+    if has_returned and node != repairer._node and node not in repairer._scanned:
+        repairer._missing = missing
+    return is_complete
 
 
 @plant(ErasureCode, "reconstruct", needs_processes=UNCHECKED_REPAIR)
