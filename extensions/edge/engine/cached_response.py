@@ -165,9 +165,22 @@ class CachedResponse(msgspec.Struct):
         recorded_names = {name for name, _ in self.vary}  # a 304 may have added others to Vary
         if vary & UNCACHEABLE_VARY or not vary <= recorded_names:
             return False
+        if b"cookie" not in vary and combined_value(exchange.headers, b"cookie") and not self._is_meant_for_caches():
+            return False  # the service may have checked a session
         authorized = exchange.consumer is not None or bool(exchange.header(b"authorization"))
         status_understood = self.status in HEURISTICALLY_CACHEABLE
         return self.directives().may_store(authorized=authorized, status_understood=status_understood)
+
+    def _is_meant_for_caches(self) -> bool:
+        """Return whether the response, or a route to a bucket, says how to cache it, so that nothing is guessed."""
+        directives = self.directives()
+        return (
+            directives.public
+            or directives.no_cache
+            or directives.lifetime_s is not None
+            or (directives.is_cache_control and combined_value(self.headers, b"expires") is not None)
+            or self.object_ttl_s is not None
+        )
 
     def matches(self, exchange: Exchange) -> bool:
         """Return whether this is the variant that a request selects (4.1)."""

@@ -172,6 +172,25 @@ async def test_a_response_that_sets_a_cookie_is_neither_stored_nor_given_to_wait
     assert len(site.requests) == 2 and not site.cache.store.variants
 
 
+@pytest.mark.parametrize(
+    ("header", "is_shared"),
+    [
+        ("last-modified: Mon, 01 Jan 2024 00:00:00 GMT", False),
+        ("etag: x", False),
+        ("cache-control: max-age=60", True),
+        ("expires: Fri, 01 Jan 2100 00:00:00 GMT", True),
+        ("cache-control: public\r\netag: x", True),
+    ],
+)
+async def test_a_response_to_a_request_with_a_cookie_is_shared_only_if_it_says_so(site, header, is_shared):
+    """Varnish's builtin.vcl caches no such response at all."""
+    site.headers, site.body = header, b"for ann"
+    site.configure(route={"r": route("/", "cache")})
+    await site.request(cookie="session=ann")
+    site.status, site.body = 403, b"log in"
+    assert (await site.request(cache_control="max-stale=60"))[2] == (b"for ann" if is_shared else b"log in")
+
+
 @pytest.mark.parametrize("scope", ["private", "public"])
 @pytest.mark.parametrize(("method", "status"), [("GET", 304), ("HEAD", 200)])
 async def test_a_revalidation_for_one_client_is_not_shared(site, method, status, scope):
