@@ -63,6 +63,12 @@ def unreadable_fields(call: Call, bucket: str, policy: str) -> list[str]:
     return [name for name, action in READ_ACTION_OF_FIELD.items() if _denies(policy, call, action, bucket)]
 
 
+def hides_metadata(call: Call, policy: str, key: str) -> bool:
+    """Return whether a listing must leave out an object's custom metadata, because the sender may not read it."""
+    actions = ("GetObject", "GetObjectVersion") if call.arguments.get("versions") == "true" else ("GetObject",)
+    return any(_denies(policy, call, action, call.bucket, key) for action in actions)
+
+
 def _check_grants(call: Call, credential: Credential, hook: RequestHook) -> None:
     if call.operation == "buckets.get":  # Clients send it before anything else, so a right on any key suffices.
         credential.require_some(Right.READ, "blob", f"{call.bucket}/")

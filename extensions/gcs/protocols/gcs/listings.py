@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 import re2
 
+from tenfold.extensions.gcs.protocols.gcs.access import hides_metadata
 from tenfold.extensions.gcs.protocols.gcs.call import NAME_BYTES_MAX, Call, Json
 from tenfold.extensions.gcs.protocols.gcs.errors import GcsError, unsupported
 from tenfold.extensions.gcs.protocols.gcs.resources import object_resource
@@ -41,10 +42,13 @@ async def list_objects(call: Call) -> Json:
     if len(entries) < len(in_range) or (answer.more and len(in_range) == len(answer.objects)):
         age = entries[-1].age if with_versions else 0  # The age 0 is after all versions of the key.
         page["nextPageToken"] = urlsafe_b64encode(f"{age}/{entries[-1].key}".encode()).decode()
+    policy = (await call.blob.cached_settings(call.bucket)).policy
     for entry in entries:
         if entry.prefix:
             page.setdefault("prefixes", []).append(entry.key)
         elif not entry.marker and matches(entry.key):
+            if entry.about.meta and hides_metadata(call, policy, entry.key):
+                del entry.about.meta[:]
             page.setdefault("items", []).append(object_resource(call, entry))
     return page
 

@@ -434,6 +434,14 @@ def test_a_policy_denies_a_download_through_the_xml_api(s3, bucket):
         assert send(bucket, method, f"/{bucket.name}/a%2Fb").status_code == 403
 
 
+@pytest.mark.parametrize(("action", "options"), [("GetObject", {}), ("GetObjectVersion", {"versions": True})])
+def test_a_policy_hides_the_metadata_of_denied_objects_in_a_listing(s3, bucket, action, options):
+    for name in "ab":
+        s3.put_object(Bucket=bucket.name, Key=name, Metadata={"patient": "ann"})
+    deny(s3, bucket, action, "/a")
+    assert {blob.name: blob.metadata for blob in bucket.list_blobs(**options)} == {"a": None, "b": {"patient": "ann"}}
+
+
 def test_a_policy_hides_settings_in_the_list_of_buckets(s3, bucket):
     deny(s3, bucket, "GetBucketTagging")
     (resource,) = send(bucket, "GET", f"/storage/v1/b?prefix={bucket.name}").json()["items"]
