@@ -6,6 +6,8 @@ from tenfold.client.client import Client
 from tenfold.client.ui.connection import Connection
 from tenfold.client.ui.services.formatting import code_cell, entry_link, printable, size_cell
 from tenfold.client.ui.services.page import PAGE_ROWS, Cell, Hint, Page, Query, Table, page_by_name
+from tenfold.cluster.access.callers import ON_BEHALF_OF
+from tenfold.cluster.protocols import USER
 
 
 async def browse(connection: Connection, query: Query) -> Page:
@@ -29,8 +31,9 @@ async def browse(connection: Connection, query: Query) -> Page:
 async def _show_bucket(connection: Connection, client: Client, query: Query) -> Page:
     """Return the page of one bucket: its settings, and one page of the objects with the query's prefix."""
     settings = await client.blob.settings(query.name)
-    # The one extra object shows whether there is a next page.
-    objects = await client.blob.list(query.name, query.prefix, after=query.cursor, limit=PAGE_ROWS + 1)
+    with ON_BEHALF_OF.set(USER):
+        # The one extra object shows whether there is a next page.
+        objects = await client.blob.list(query.name, query.prefix, after=query.cursor, limit=PAGE_ROWS + 1)
     rows = [
         [code_cell(entry.key), size_cell(entry.size or 0), _time_cell(entry.modified), code_cell(entry.etag)]
         for entry in objects[:PAGE_ROWS]

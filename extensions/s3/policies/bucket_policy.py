@@ -9,7 +9,7 @@ https://docs.aws.amazon.com/AmazonS3/latest/userguide/access-policy-language-ove
 import json
 import re
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from enum import Enum
 from functools import lru_cache
@@ -106,6 +106,11 @@ def global_context(request: Request, user: str) -> dict[str, str]:
     return sender_context(user) | {key: value for key, value in values.items() if value is not None}
 
 
+def _names_role(arns: Iterable[str], user: str) -> bool:
+    """Return whether any ARN is that of the user's role, with whatever path, or of one of its sessions."""
+    return any(role[1] == user for role in map(ROLE.fullmatch, arns) if role)
+
+
 @dataclass(frozen=True, slots=True)
 class Statement:
     """One statement of a policy. The wildcards in its actions are already expanded."""
@@ -135,7 +140,8 @@ class Statement:
             return self.effect is Effect.DENY
         if condition.key == "aws:principalarn" and self.effect is Effect.DENY and question.user:
             as_role = {condition.key: ROLE_ARN_PREFIX + question.user}
-            return condition.holds(question.context) or (not condition.is_negated and condition.holds(as_role))
+            is_role = condition.holds(as_role) or _names_role(condition.values, question.user)
+            return condition.holds(question.context) or (is_role and not condition.is_negated)
         return condition.holds(question.context)
 
     def _lists_user(self, user: str) -> bool:
@@ -146,7 +152,7 @@ class Statement:
         denies_account = self.effect is Effect.DENY and not self.principals.is_negated
         if user == USER or (user and denies_account):
             names |= {ACCOUNT, ROOT_ARN}
-        if denies_account and any(role[1] == user for role in map(ROLE.fullmatch, self.principals.values) if role):
+        if denies_account and _names_role(self.principals.values, user):
             return True
         return not names.isdisjoint(self.principals.values)
 

@@ -4,7 +4,7 @@ The blob store calls this module (see node/engines/blob/policies.py). A policy s
 could have the same effect. Its Allow statements have no effect here.
 """
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from tenfold.cluster.errors import Code, TenfoldError
@@ -19,6 +19,7 @@ from tenfold.extensions.s3.policies.actions import (
 )
 from tenfold.extensions.s3.policies.arns import bucket_arn
 from tenfold.extensions.s3.policies.bucket_policy import AccessRequest, Effect, parse_policy, sender_context
+from tenfold.node.engines.blob.requests import SetDescription
 from tenfold.proto.gen.blob_pb2 import BlobAbout, BlobOp, BlobQuery, BlobSettings
 
 IsTagged = Callable[[str, str, str], bool]
@@ -111,7 +112,7 @@ def _needs_of_op(op: BlobOp, is_tagged: IsTagged) -> Iterator[Need]:
         case BlobOp.DELETE_BUCKET:
             yield Need("DeleteBucket", op.bucket)
         case BlobOp.CONFIGURE_BUCKET:
-            for field in _written_fields(op, op.settings):
+            for field in _written_fields(op.fields, op.settings):
                 yield from (Need(action, op.bucket) for action in ACTIONS_OF_SETTING.get(field, CONFIGURATION_ACTIONS))
     if op.kind == BlobOp.COPY:
         yield from _read_needs(op.source.bucket, op.source.key, op.source.version, is_tagged)
@@ -150,14 +151,15 @@ def _read_needs(bucket: str, key: str, version: str, is_tagged: IsTagged) -> Ite
 
 
 def _description_needs(op: BlobOp) -> Iterator[Need]:
-    for field in _written_fields(op, op.about):
+    cleared = SetDescription.decode(op).fields if op.kind == BlobOp.SET_DESCRIPTION else op.fields
+    for field in _written_fields(cleared, op.about):
         for action in ACTIONS_OF_DESCRIPTION.get(field, ("PutObject",)):
             yield from _on_version(action, op.bucket, op.key, op.version)
 
 
-def _written_fields(op: BlobOp, values: BlobAbout | BlobSettings) -> list[str]:
+def _written_fields(cleared: Iterable[str], values: BlobAbout | BlobSettings) -> list[str]:
     """Return the fields that an operation clears or sets."""
-    return [*op.fields, *(field.name for field, _ in values.ListFields())]
+    return [*cleared, *(field.name for field, _ in values.ListFields())]
 
 
 def _on_version(action: str, bucket: str, key: str, version: str) -> Iterator[Need]:

@@ -115,7 +115,7 @@ def test_rules_are_returned_as_they_were_sent(s3, bucket):
 
 
 def test_a_rule_waits_for_the_next_midnight(world, s3, monkeypatch):
-    """The times are the example of "Lifecycle rules: Based on an object's age" in the S3 User Guide."""
+    """The S3 User Guide's "Lifecycle rules: Based on an object's age" rounds so, with these times for a transition."""
     written, due = datetime(2014, 1, 15, 10, 30, tzinfo=UTC), datetime(2014, 1, 19, tzinfo=UTC)
     bucket = world.bucket(versions=True)
 

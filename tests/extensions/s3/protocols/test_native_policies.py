@@ -1,19 +1,24 @@
 """A bucket policy's Deny binds the Python client and typed gRPC, on one real node.
 
 The actions are those of the S3 User Guide's "Required permissions for Amazon S3 API operations". In the IAM User
-Guide's "Policy evaluation logic", an explicit Deny overrides every Allow, also for the account's root.
+Guide's "Policy evaluation logic", an explicit Deny overrides every Allow.
 """
 
 import json
 import secrets
 from contextlib import closing, nullcontext
+from unittest.mock import AsyncMock, Mock
 
 import boto3
 import grpc
 import pytest
 
-from tenfold import PermissionDenied, SyncClient, SyncLocalCluster
+from tenfold import Client, PermissionDenied, SyncClient, SyncLocalCluster
+from tenfold.client.ui.connection import PRINCIPAL
+from tenfold.client.ui.services.buckets import browse
+from tenfold.client.ui.services.page import Query
 from tenfold.proto.gen import api_pb2 as api
+from tenfold.proto.gen.blob_pb2 import BlobOp
 
 pytestmark = pytest.mark.long
 ARN = "arn:aws:iam::000000000000:"
@@ -100,6 +105,21 @@ def test_a_deny_binds_administrators_too(cluster, s3, owner, bucket):
         admin.blob.delete(bucket, "secret")
 
 
+@pytest.mark.parametrize("action", ["PutObject", "PutObjectTagging"])
+async def test_an_empty_description_counts_as_a_write_of_all_that_it_clears(cluster, s3, token, bucket, action):
+    deny(s3, bucket, action)
+    async with Client(cluster.addresses, token=token) as client:
+        with pytest.raises(PermissionDenied, match=f"s3:{action} on"):
+            await client.blob._store.execute(BlobOp.SET_DESCRIPTION, bucket, key="secret")
+
+
+async def test_a_deny_binds_the_dashboard(cluster, s3, bucket):
+    deny(s3, bucket, "ListBucket", "root")
+    async with Client(cluster.addresses, principal=PRINCIPAL) as client:
+        with pytest.raises(PermissionDenied, match="s3:ListBucket"):
+            await browse(Mock(client=AsyncMock(return_value=client)), Query(name=bucket))
+
+
 def test_a_copy_within_a_shard_reads_its_source(s3, intern, bucket):
     intern.blob.create("copies")
     deny(s3, bucket, "GetObject")
@@ -113,6 +133,8 @@ def test_a_copy_within_a_shard_reads_its_source(s3, intern, bucket):
         ("role/team/intern", {}, True),
         ("role/intern/other", {}, False),
         ("root", {"ArnLike": {"aws:PrincipalArn": ARN + "role/in*"}}, True),
+        ("root", {"ArnEquals": {"aws:PrincipalArn": ARN + "role/team/intern"}}, True),
+        ("root", {"ArnEquals": {"aws:PrincipalArn": ARN + "role/intern/other"}}, False),
         ("root", {"ArnNotEquals": {"aws:PrincipalArn": ARN + "user/intern"}}, False),
         ("root", {"Bool": {"aws:SecureTransport": False}}, False),
         ("root", {"IpAddress": {"aws:SourceIp": "127.0.0.0/8"}}, True),
