@@ -12,7 +12,8 @@ from tests.chaos.selftest.sim.seeds import find_bug
 
 
 def test_a_short_run_evicts_writes_back_and_exercises_every_guarantee():
-    run = Run(Options(1, 9.0, nodes=3, shards=1, workload="cache", kinds=("kill",), assesses_guarantees=True))
+    options = {"workload": "cache", "kinds": ("kill",), "rate_per_s": 500, "assesses_guarantees": True}
+    run = Run(Options(1, 5.0, nodes=3, shards=1, **options))
     result = run.execute()
     assert result.verdict == "ok", result.reasons
     held = {row.name for row in result.guarantees if row.result == "held"}
