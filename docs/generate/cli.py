@@ -1,13 +1,13 @@
 """The command-line reference: every command with the text of its `--help`."""
 
 import re
-from collections import Counter
 from collections.abc import Iterator
-from typing import Any
+from itertools import filterfalse
+from typing import Any, NamedTuple
 
 from typer.main import get_command
 
-from docs.generate.markdown import code_list, paragraph, table
+from docs.generate.markdown import bullets, code_list, paragraph, table
 from tenfold import compose
 from tenfold.chaos.run_command.presets import PRESETS
 from tenfold.client.cli.output import Exit
@@ -15,8 +15,8 @@ from tenfold.client.cli.typer_classes import RootGroup
 from tenfold.cluster.service_names import all_spellings
 
 COMMON_OPTIONS = ("--dir", "--deadline", "--json")
-SHARING_COMMANDS_MIN = 3
-"""An option that so many commands of a group have in the same form is described once, with the group."""
+REPEATED_WORDS_MAX = 8
+"""Descriptions of at most this many words in all are repeated, because a link to them would be hardly shorter."""
 EXIT_CODES = {
     Exit.OK: "The command succeeded.",
     Exit.FAILED: "The operation failed, or a check found a violation.",
@@ -26,14 +26,33 @@ EXIT_CODES = {
     Exit.USAGE: "An argument or option is invalid.",
 }
 
-Row = tuple[str, str, str]
-
 JSON_EXCEPTIONS = (
     ("`kv load`", "The counts of acknowledged, failed, unknown and malformed records, even if it fails or is stopped."),
     ("`kv watch`", "One document per event and line. After an interrupt, a last document holds the resume token."),
     ("`queue top`, `stream top`, `stream consume`, `trace`", "One document per refresh, record or request."),
     ("`chaos`, `doctor`, `rebalance`", "Their findings, whether those are good or bad."),
 )
+
+
+class Parameter(NamedTuple):
+    """An option or an argument. `syntax` is Markdown, and `default` may be empty."""
+
+    name: str
+    syntax: str
+    description: str
+    default: str
+
+    @property
+    def identity(self) -> tuple[str, str]:
+        """What is the same in all commands that share the parameter."""
+        return self.syntax, self.description
+
+    def __str__(self) -> str:
+        return f"{self.syntax}: {self.description}" + (f" Default: {self.default}." if self.default else "")
+
+
+type FirstUses = dict[tuple[str, str], tuple[str, str]]
+"""The command that describes a parameter, and the default there, by the parameter's identity."""
 
 
 def commands() -> dict[str, Any]:
@@ -62,11 +81,8 @@ def blocks() -> Iterator[str]:
     )
     spellings = "; ".join(", ".join(f"`{spelling}`" for spelling in service) for service in all_spellings())
     yield paragraph(f"Wherever a command takes the name of a service, these spellings mean the same: {spellings}.")
-    top_level = [(path, command) for path, command in tree.items() if path.count(" ") == 1]
-    purposes = [
-        (f"[`{path}`](#{path.replace(' ', '-')})", command.help.split("\n\n")[0]) for path, command in top_level
-    ]
-    yield table(("Command", "Purpose"), purposes)
+    top_level = [path for path in tree if path.count(" ") == 1]
+    yield paragraph(f"The commands are {', '.join(_link(path) for path in top_level)}.")
     yield "## JSON output"
     yield paragraph(
         """With `--json`, standard output holds one JSON document and nothing else. A command that fails prints none,
@@ -74,7 +90,13 @@ def blocks() -> Iterator[str]:
     )
     yield table(("Command", "Output"), JSON_EXCEPTIONS)
     yield "## Common options"
-    yield table(("Option", "Default", "Description"), map(_option_row, _common(tree).values()))
+    common = [option for option in _options(tree["tenfold kv get"]) if option.name in COMMON_OPTIONS]
+    yield "A command's usage line names those of these options that it takes:"
+    yield bullets(map(str, common))
+    yield paragraph(
+        """Its other options follow below that line. One that several commands share is described with the first of
+        them, and the others link to it. A flag is off unless a default is given."""
+    )
     yield paragraph(
         """An option whose value is `DURATION` takes a number of seconds, or a number with one of the units `ms`, `s`,
         `m`, `h`, `d` and `w`, such as `10m`. Delays, clock skews, round trips and ages always need the unit."""
@@ -82,59 +104,63 @@ def blocks() -> Iterator[str]:
     yield "## Exit codes"
     yield table(("Code", "Meaning"), ((str(code.value), EXIT_CODES[code]) for code in Exit))
     yield "[`tenfold chaos test`](chaos-test.md#verdicts) has rules of its own for the codes 1 and 2."
-    shared = {name: option.help for name, option in _common(tree).items()}
+    first_uses: FirstUses = {}
     for path, command in list(tree.items())[1:]:
         yield f"{'##' if path.count(' ') == 1 else '###'} {path}"
         yield from map(paragraph, command.help.split("\n\n"))
         if path == "tenfold chaos run":
             yield table(("Preset", "Runs"), [(f"`{name}`", preset.summary) for name, preset in PRESETS.items()])
         if not hasattr(command, "commands"):
-            group = path.rpartition(" ")[0]
-            yield from _parameters(path, command, shared, _group_rows(tree[group], shared) if " " in group else [])
-        elif rows := _group_rows(command, shared):
-            yield "Several of its commands have these options:"
-            yield table(("Option", "Default", "Description"), rows)
+            yield from _usage(path, command, common, first_uses)
 
 
-def _common(tree: dict[str, Any]) -> dict[str, Any]:
-    return {option.opts[0]: option for option in tree["tenfold kv get"].params if option.opts[0] in COMMON_OPTIONS}
+def _link(path: str) -> str:
+    return f"[{path.removeprefix('tenfold ')}](#{path.replace(' ', '-')})"
 
 
-def _options(command: Any) -> list[Any]:
-    return [parameter for parameter in command.params if parameter.param_type_name == "option"]
-
-
-def _group_rows(group: Any, shared: dict[str, str]) -> list[Row]:
-    """Return the options that a group describes for its commands. Of an option's forms, that is the most frequent."""
-    counts = Counter(
-        (option.opts[0], _option_row(option))
-        for command in group.commands.values()
-        if not command.hidden and not hasattr(command, "commands")
-        for option in _options(command)
-        if (option.opts[0], option.help) not in shared.items()
-    )
-    rows: dict[str, Row] = {}
-    for (name, row), count in counts.most_common():
-        if count >= SHARING_COMMANDS_MIN:
-            rows.setdefault(name, row)
-    return list(rows.values())
-
-
-def _parameters(path: str, command: Any, shared: dict[str, str], group_rows: list[Row]) -> Iterator[str]:
-    arguments = [parameter for parameter in command.params if parameter.param_type_name == "argument"]
+def _usage(path: str, command: Any, common: list[Parameter], first_uses: FirstUses) -> Iterator[str]:
+    """Yield a command's usage line and parameters. Those that it is the first to describe join `first_uses`."""
+    arguments = [argument for argument in command.params if argument.param_type_name == "argument"]
     options = _options(command)
-    of_group = [option for option in options if _option_row(option) in group_rows]
-    common = [option for option in options if (option.opts[0], option.help) in shared.items()]
-    usage = [_metavar(argument) if argument.required else f"[{_metavar(argument)}]" for argument in arguments]
-    yield f"Usage: `{' '.join([path, '[OPTIONS]', *usage])}`"
-    rows = [(f"`{_metavar(argument)}`", *_default_and_description(argument)) for argument in arguments]
-    rows += [_option_row(option) for option in options if option not in common and option not in of_group]
-    yield table(("Parameter", "Default", "Description"), rows)
-    if of_group:
-        anchor = path.rpartition(" ")[0].replace(" ", "-")
-        yield f"Options of [the group](#{anchor}): {code_list(option.opts[0] for option in of_group)}."
-    if common:
-        yield f"Common options: {code_list(option.opts[0] for option in common)}."
+    own_options = [option for option in options if option not in common]
+    words = [f"[{option.name}]" for option in options if option in common] + (["[OPTIONS]"] if own_options else [])
+    yield f"`{' '.join([path, *words, *map(_argument_usage, arguments)])}`"
+    parameters_by_command: dict[str, list[Parameter]] = {path: []}
+    for parameter in [*filterfalse(_is_obvious, map(_argument, arguments)), *own_options]:
+        first_path, _ = first_uses.setdefault(parameter.identity, (path, parameter.default))
+        parameters_by_command.setdefault(first_path, []).append(parameter)
+    items = []
+    for first_path, parameters in parameters_by_command.items():
+        word_count = sum(len(parameter.description.split()) for parameter in parameters)
+        if first_path == path or word_count <= REPEATED_WORDS_MAX:
+            items += [str(parameter) for parameter in parameters]
+        else:
+            names = (_name_and_other_default(parameter, first_uses) for parameter in parameters)
+            items.append(f"{', '.join(names)}: See {_link(first_path)}.")
+    yield bullets(items)
+
+
+def _name_and_other_default(parameter: Parameter, first_uses: FirstUses) -> str:
+    """Return a parameter's name, with its default if that is not the one with which it was described."""
+    _, first_default = first_uses[parameter.identity]
+    if parameter.default == first_default:
+        return f"`{parameter.name}`"
+    return f"`{parameter.name}` (default: {parameter.default or 'none'})"
+
+
+def _is_obvious(parameter: Parameter) -> bool:
+    """Return whether an argument's description only spells out its name, as in "QUEUE: The name of the queue"."""
+    noun = parameter.name.lower()
+    return not parameter.default and parameter.description in (f"The {noun}.", f"The name of the {noun}.")
+
+
+def _argument_usage(argument: Any) -> str:
+    name = _metavar(argument)
+    return name if argument.required or name.startswith("[") else f"[{name}]"
+
+
+def _options(command: Any) -> list[Parameter]:
+    return [_option(option) for option in command.params if option.param_type_name == "option"]
 
 
 def _metavar(parameter: Any) -> str:
@@ -147,31 +173,35 @@ def _metavar(parameter: Any) -> str:
     return shown if "|" in shown else shown.removeprefix("list[").rstrip("]").removesuffix(" range").upper()
 
 
-def _option_row(option: Any) -> Row:
+def _argument(argument: Any) -> Parameter:
+    return Parameter(_metavar(argument), f"`{_metavar(argument)}`", *_description_and_default(argument))
+
+
+def _option(option: Any) -> Parameter:
     value = "" if option.is_flag else f" {_metavar(option)}"
     low, high = option.min, option.max
     limits = "" if low is None else f" Minimum: {low:g}." if high is None else f" Range: {low:g} to {high:g}."
-    names = code_list(name + value for name in (*option.opts, *option.secondary_opts))
-    default, description = _default_and_description(option)
-    return names, default, description + limits
+    syntax = code_list(name + value for name in (*option.opts, *option.secondary_opts))
+    if option.required:
+        syntax += " (required)"
+    description, default = _description_and_default(option)
+    return Parameter(option.opts[0], syntax, description + limits, default)
 
 
-def _default_and_description(parameter: Any) -> tuple[str, str]:
+def _description_and_default(parameter: Any) -> tuple[str, str]:
     """A help text that ends with "Default: ..." describes a default that is not a plain value."""
     help_text = parameter.help or ""
     if stated := re.fullmatch(r"(.*) Default: (.*)\.", help_text):
-        return stated[2], stated[1]
-    return _default(parameter), help_text
+        return stated[1], stated[2]
+    return help_text, "" if parameter.required else _default(parameter)
 
 
 def _default(parameter: Any) -> str:
     default = parameter.default
-    if parameter.required:
-        return "required"
     if isinstance(parameter.show_default, str):
         return parameter.show_default
     if isinstance(default, bool):
-        return "on" if default else "off"
+        return "on" if default else ""
     if default in (None, "", b""):
         return ""
     return f"`{default:g}`" if isinstance(default, float) else f"`{default}`"

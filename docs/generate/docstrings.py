@@ -7,16 +7,20 @@ import ast
 import inspect
 import textwrap
 from annotationlib import Format
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from enum import Enum
 from functools import cached_property
 from itertools import pairwise
 from typing import Any
 
+from docs.generate.markdown import bullets, code_list
 from tenfold import experiment
 from tenfold.cluster.extensions import manifests
 
 SIGNATURE_COLUMNS_MAX = 100
+SHARING_METHODS_MIN = 3
+"""The type of a keyword parameter that so many methods of a class have is stated once, with the class."""
 
 
 def public_members(owner: type) -> dict[str, Any]:
@@ -41,21 +45,24 @@ def describe_class(owner: type, names: Collection[str], *, has_constructor: bool
     yield ast.get_docstring(definition) or ""
     members = public_members(owner)
     bases = reversed(_own_classes(owner))
-    fields = [item for base in bases for name, item in _fields(base) if name not in members]
-    if fields:
+    fields = [(field, text) for base in bases for name, field, text in _fields(base) if name not in members]
+    if any(docstring for _, docstring in fields):
         yield "Attributes:"
-        yield "\n".join(fields)
+        yield bullets(f"`{field}`. {docstring}" if docstring else f"`{field}`" for field, docstring in fields)
+    elif fields:
+        yield f"Attributes: {code_list(field for field, _ in fields)}."
+    members = {name: member for name, member in members.items() if name in names}
+    if shared := _shared_keywords(members.values()):
+        yield f"The signatures below leave out these types: {code_list(shared)}."
     for name, member in members.items():
-        if name not in names:
-            continue
         function = _function_of(member)
         yield f"### {owner.__name__}.{name}"
         if isinstance(member, property | cached_property):
             yield _code(f"{name}: {ast.unparse(_parse(function).returns)}")
         elif isinstance(member, classmethod):
-            yield _code(f"@classmethod\n{_signature(function)}")
+            yield _code(f"@classmethod\n{_signature(function, shared=shared)}")
         else:
-            yield _code(_signature(function))
+            yield _code(_signature(function, shared=shared))
         yield inspect.getdoc(function) or ""
 
 
@@ -95,24 +102,42 @@ def _parse(definition: Any) -> Any:
     return ast.parse(textwrap.dedent(inspect.getsource(definition))).body[0]
 
 
-def _fields(owner: type) -> Iterator[tuple[str, str]]:
-    """Yield the name of each public field or constant, and a list item that has the docstring below it."""
+def _fields(owner: type) -> Iterator[tuple[str, str, str]]:
+    """Yield the name, the declaration and the docstring of each public field or constant."""
     for statement, following in pairwise([*_parse(owner).body, None]):
         match statement:
             case ast.AnnAssign(target=ast.Name(name)) if not name.startswith("_"):
-                item = f"* `{ast.unparse(statement)}`"
+                declaration = ast.unparse(statement)
             case ast.Assign(targets=[ast.Name(name)]) if name.isupper():
-                item = f"* `{name}`"
+                declaration = name
             case _:
                 continue
         match following:
             case ast.Expr(value=ast.Constant(str(docstring))):
-                item += ". " + " ".join(docstring.split())
-        yield name, item
+                yield name, declaration, docstring
+            case _:
+                yield name, declaration, ""
 
 
-def _signature(function: Callable[..., object], class_name: str = "") -> str:
-    """Return a function's signature without `self`. With `class_name`, write it as a call of that class."""
+def _shared_keywords(members: Iterable[Any]) -> list[str]:
+    """Return the keyword parameters that several methods have, as `name: type`. A name gets its most frequent type."""
+    counts = Counter(
+        (argument.arg, ast.unparse(argument))
+        for member in members
+        for argument in _parse(_function_of(member)).args.kwonlyargs
+    )
+    shared: dict[str, str] = {}
+    for (name, declaration), count in counts.most_common():
+        if count >= SHARING_METHODS_MIN:
+            shared.setdefault(name, declaration)
+    return list(shared.values())
+
+
+def _signature(function: Callable[..., object], class_name: str = "", shared: Collection[str] = ()) -> str:
+    """Return a function's signature without `self`, and without the types of the `shared` keyword parameters.
+
+    With `class_name`, write it as a call of that class.
+    """
     definition = _parse(function)
     keyword = "async def" if isinstance(definition, ast.AsyncFunctionDef) else "def"
     start, end = f"{keyword} {function.__name__}(", f") -> {ast.unparse(definition.returns)}"
@@ -121,6 +146,9 @@ def _signature(function: Callable[..., object], class_name: str = "") -> str:
     arguments = definition.args
     if hasattr(function, "__signature__"):  # The function was built at run time, so its source lacks the parameters.
         arguments = _declared_arguments(function)
+    for argument in arguments.kwonlyargs:
+        if ast.unparse(argument) in shared:
+            argument.annotation = None
     parameters = list(_parameters(arguments, _numeric_defaults(function)))
     if parameters and parameters[0].partition(":")[0] in ("self", "cls"):
         del parameters[0]

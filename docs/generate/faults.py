@@ -1,8 +1,10 @@
 """The reference of faults, from their declarations and each protocol's `faults.toml`."""
 
-from collections.abc import Iterator, Sequence
+from collections import Counter
+from collections.abc import Collection, Iterator, Sequence
+from itertools import groupby
 
-from docs.generate.markdown import code_list, paragraph, table
+from docs.generate.markdown import bullets, code_list, paragraph, table
 from tenfold.chaos.nemesis.catalog import FAULTS, NODE_FAULTS
 from tenfold.chaos.selftest.sim.faults import schedule
 from tenfold.cluster.faults.behaviours import UNIVERSAL_KINDS, Behaviour, faults_file
@@ -10,7 +12,10 @@ from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.faults.parameters import Parameter
 from tenfold.cluster.faults.targets import PROTOCOL_NAMES, operations_for
 
-GROUPS = {"all": "all", "reads": "reads of data", "writes": "writes of data"}
+GROUPS = {"all": "all operations", "reads": "reads", "writes": "writes"}
+EXPLORED = {"default": "", "on request": "Explored on request.", "never": "Never explored."}
+SHARING_PROTOCOLS_MIN = 3
+"""A behaviour that so many protocols have is described once."""
 
 
 def blocks() -> Iterator[str]:
@@ -28,23 +33,35 @@ def blocks() -> Iterator[str]:
     )
     on_request = [kind for kind in UNIVERSAL_KINDS if not kind.spec.explored_by_default]
     yield paragraph(
-        f"""The sections below list what each protocol has besides {code_list(UNIVERSAL_KINDS)}. A fault hits only a
-        request that meets its precondition. Without `--mode`, the operation's first row applies. `chaos explore` tries
-        a fault that is marked "on request" only if `--faults` names it, which also holds for {code_list(on_request)}.
-        A source is part of the real service's documentation or client, or says why none is needed."""
+        f"""The sections below list what each protocol has besides {code_list(UNIVERSAL_KINDS)}. Each entry names the
+        operations that the fault hits, and in parentheses a precondition that the request must meet. "Reads" and
+        "writes" are those of data. Without `--mode`, the operation's first entry applies. A source is part of the real
+        service's documentation or client, or says why none is needed."""
     )
-    for protocol in sorted(PROTOCOL_NAMES):
-        file = faults_file(protocol)
+    yield paragraph(
+        f"""`chaos explore` tries each entry unless it says otherwise. It tries one that is explored on request only if
+        `--faults` names it, which also holds for {code_list(on_request)}. It does not try the further codes of
+        `error --code`."""
+    )
+    files = {protocol: faults_file(protocol) for protocol in sorted(PROTOCOL_NAMES)}
+    counts = Counter(
+        description for file in files.values() for description in dict.fromkeys(map(_description, file.behaviour))
+    )
+    shared = [description for description, count in counts.items() if count >= SHARING_PROTOCOLS_MIN]
+    yield "An entry without an effect has the one that several protocols share:"
+    yield bullets(f"`{command}`: {effect}" for command, effect in shared)
+    for protocol, file in files.items():
         if file.behaviour or file.errors:
             yield f"## {protocol}"
-        columns = ("Fault", "Operations", "Precondition", "Effect", "Explored", "Source")
-        yield table(columns, map(_behaviour_row, file.behaviour))
+        yield bullets(_behaviour_items(file.behaviour, shared))
         if file.on_request:
             yield paragraph(f"{code_list(file.on_request)} is explored only on request.")
         if file.errors:
-            yield paragraph(f"`error --code` also takes these, which are not explored. Source: {file.errors_source}.")
-            rows = ((f"`{code}`", _operations(names)) for code, (_, names) in file.errors.items())
-            yield table(("Code", "Operations"), rows)
+            yield paragraph(f"`error --code` also takes these. Source: {file.errors_source}.")
+            codes_by_operations: dict[str, list[str]] = {}
+            for code, (_, names) in file.errors.items():
+                codes_by_operations.setdefault(_operations(names), []).append(code)
+            yield bullets(f"{code_list(codes)} on {operations}" for operations, codes in codes_by_operations.items())
 
 
 def _kind_row(kind: Kind) -> Sequence[str]:
@@ -87,25 +104,35 @@ def _node_blocks() -> Iterator[str]:
 def _simulator_blocks() -> Iterator[str]:
     yield "## Random faults of the simulator"
     yield paragraph("`sim run --faults` draws these. Any other fault of nodes hits a leader, and is in no group.")
-    rows = (
-        (
-            f"`{kind.name}`",
-            _first_line(kind.handler),
-            code_list(group for group, kinds in schedule.GROUPS.items() if kind.name in kinds and group != "all"),
-        )
-        for kind in schedule.OWN_KINDS
-    )
-    yield table(("Fault", "Effect", "Groups"), rows)
+    items_by_groups: dict[str, list[str]] = {}
+    for kind in schedule.OWN_KINDS:
+        groups = code_list(group for group, kinds in schedule.GROUPS.items() if kind.name in kinds and group != "all")
+        items_by_groups.setdefault(groups, []).append(f"`{kind.name}`: {_first_line(kind.handler)}")
+    for groups, items in items_by_groups.items():
+        yield f"These are in {groups or 'no group'}:"
+        yield bullets(items)
 
 
-def _behaviour_row(behaviour: Behaviour) -> Sequence[str]:
+def _description(behaviour: Behaviour) -> tuple[str, str]:
+    """Return the arguments of `tenfold fault` that choose a behaviour, and its effect and source."""
     words = [behaviour.fault.value]
     words += [f"--{name} {value}" for name, value in (("mode", behaviour.mode), ("code", behaviour.code)) if value]
     if behaviour.applied:
         words.append("--applied")
-    operations = _operations(behaviour.operations)
-    needs = ", ".join(filter(None, (behaviour.needs, behaviour.legal_if)))
-    return f"`{' '.join(words)}`", operations, needs, behaviour.effect, behaviour.explore, behaviour.source
+    return " ".join(words), f"{behaviour.effect} Source: {behaviour.source}."
+
+
+def _behaviour_items(behaviours: Sequence[Behaviour], shared: Collection[tuple[str, str]]) -> Iterator[str]:
+    """Yield the entries of a protocol. Neighbours that differ only in their arguments become one."""
+
+    def details(behaviour: Behaviour) -> str:
+        needs = ", ".join(filter(None, (behaviour.needs, behaviour.legal_if)))
+        description = _description(behaviour)
+        effect = "" if description in shared else description[1]
+        return f"{_operations(behaviour.operations)}{needs and f' ({needs})'}. {effect} {EXPLORED[behaviour.explore]}"
+
+    for text, neighbours in groupby(behaviours, details):
+        yield f"{code_list(_description(behaviour)[0] for behaviour in neighbours)} on {text}"
 
 
 def _operations(names: Sequence[str]) -> str:

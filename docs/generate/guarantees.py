@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Mapping
 
-from docs.generate.markdown import code_list, paragraph, table
+from docs.generate.markdown import bullets, code_list, paragraph, table
 from tenfold.chaos.selftest.checkers.cluster import CLUSTER_GUARANTEES
 from tenfold.chaos.selftest.checkers.dependency_graph import Isolation
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
@@ -29,11 +29,13 @@ STREAM_TERMS = paragraph(
 )
 
 
-def _planted_table(guarantees: Mapping[str, Guarantee]) -> str:
-    rows = [
-        (f"`{name}`", guarantee.promise, guarantee.occasion, f"`--faults {guarantee.faults} --bug {guarantee.bug}`")
-        for name, guarantee in guarantees.items()
-    ]
+def _planted_table(guarantees: Mapping[str, Guarantee], first_by_occasion: dict[str, str]) -> str:
+    """Return a table. An occasion is stated for its first guarantee, which joins `first_by_occasion`."""
+    rows = []
+    for name, guarantee in guarantees.items():
+        first = first_by_occasion.setdefault(guarantee.occasion, name)
+        occasion = guarantee.occasion if first == name else f"As for `{first}`."
+        rows.append((f"`{name}`", guarantee.promise, occasion, f"`--faults {guarantee.faults} --bug {guarantee.bug}`"))
     return table(("Guarantee", "Promise", "Occasion", "To break it"), rows)
 
 
@@ -66,17 +68,18 @@ def blocks() -> Iterator[str]:
         """Every run checks these guarantees, whatever its workloads. `--require cluster` requires them, except
         `nodes-clean`."""
     )
-    yield _planted_table(CLUSTER_GUARANTEES)
+    first_by_occasion: dict[str, str] = {}
+    yield _planted_table(CLUSTER_GUARANTEES, first_by_occasion)
     modules = load_modules("workload")
     for workload, heading in HEADINGS_BY_WORKLOAD.items():
         yield f"## {heading}"
         yield f"`--workload {workload}` checks these guarantees."
         if workload == "stream":
             yield STREAM_TERMS
-        yield _planted_table(guarantees_of([workload]))
+        yield _planted_table(guarantees_of([workload]), first_by_occasion)
         if promises := modules[workload].WORKLOAD.not_checked:
             yield "`chaos run` does not check these promises:"
-            yield "\n".join(f"* {promise}" for promise in promises)
+            yield bullets(promises)
     yield from _only_on_real_processes()
     yield "## Transactions"
     yield paragraph(

@@ -19,6 +19,11 @@ def _row(cells: Sequence[str]) -> str:
     return "| " + " | ".join(" ".join(cell.split()).replace("|", "\\|") for cell in cells) + " |"
 
 
+def bullets(items: Iterable[str]) -> str:
+    """Return a list, or an empty string if there are no items."""
+    return "\n".join(f"* {' '.join(item.split())}" for item in items)
+
+
 def code_list(names: Iterable[str]) -> str:
     return ", ".join(f"`{name}`" for name in names)
 

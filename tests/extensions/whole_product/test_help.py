@@ -5,6 +5,7 @@ import re
 import pytest
 
 from docs.generate import __main__ as generator
+from docs.generate import cli
 from tests.client.cli.command_tree import COMMANDS, get_help
 from tests.tidy import tree
 
@@ -18,6 +19,22 @@ def test_an_outdated_reference_page_fails_the_check(tmp_path, capsys):
     page.write_text(page.read_text().replace("**4 KiB**", "**8 KiB**"))
     assert generator.main(["--check"], docs) == 1
     assert "out of date: reference/limits.md;" in capsys.readouterr().err
+
+
+def test_each_option_is_described_with_its_command_or_where_that_links():
+    headings_and_texts = re.split(r"^#+ (.*)$", "\n".join(cli.blocks()), flags=re.MULTILINE)[1:]
+    sections = dict(zip(headings_and_texts[::2], headings_and_texts[1::2], strict=True))
+    for path, command in COMMANDS.items():
+        if hasattr(command, "commands"):
+            continue
+        for option in (parameter for parameter in command.params if parameter.param_type_name == "option"):
+            name, section = option.opts[0], sections[path]
+            if link := re.search(rf"`{name}`.*: See \[(.*)\]", section):
+                section = sections[f"tenfold {link[1]}"]
+            elif f"[{name}]" in section:
+                section = sections["Common options"]
+            description = " ".join((option.help or "").partition(" Default: ")[0].split())
+            assert re.search(rf"^\* `{name}[ `].*{re.escape(description)}", section, re.MULTILINE), (path, name)
 
 
 def test_the_help_lists_users_benchmarks_and_the_contributors_guide_all_others(capsys):
