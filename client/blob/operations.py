@@ -52,8 +52,8 @@ NOT_MD5_SUFFIX = "-1"
 This client computes XXH3 instead, because MD5 would be slower than the network."""
 SETTINGS_CHANGES = (BlobOp.CREATE_BUCKET, BlobOp.CONFIGURE_BUCKET, BlobOp.DELETE_BUCKET)
 """The operations that create a bucket, replace its settings, and delete it."""
-MISSING_OBJECT_ERRORS = ("NoSuchKey", "MethodNotAllowed")
-"""The S3 errors for an object that does not exist, and for a version that is a delete marker."""
+MISSING_OBJECT_ERRORS = ("NoSuchKey", "NoSuchVersion", "MethodNotAllowed")
+"""The S3 errors for an object or version that does not exist, and for a version that is a delete marker."""
 
 
 class BlobOperations(StoreClient[BlobOp, BlobResult, BlobQuery, BlobAnswer]):

@@ -237,7 +237,7 @@ async def _find_object(call: Call, need: RequiredAction) -> BlobObject | None:
     try:
         return await call.blob.find(need.bucket, need.key, version=need.version)
     except TenfoldError as error:
-        if s3_error_name(error) in (*MISSING_OBJECT_ERRORS, "NoSuchVersion"):
+        if s3_error_name(error) in MISSING_OBJECT_ERRORS:
             return None
         raise
 
