@@ -75,7 +75,8 @@ class EventStore:
         `expected` is the offset of the aggregate's latest event, or -1 if it has none. If another writer has appended
         since, the call raises VersionMismatch and stores nothing.
 
-        Events are records whose key is the aggregate. Once a topic has events, its number of partitions cannot change.
+        Events are records whose key is the aggregate, but `produce` writes no events. After a call of `append`, even a
+        refused one, the topic's number of partitions cannot change.
         """
         key = as_bytes(aggregate, "aggregate")
         if not 1 <= len(key) <= AGGREGATE_BYTES_MAX:
@@ -115,6 +116,9 @@ class EventStore:
                 query.offset = after + 1
                 answer = await self._reader.query_partition(query)
                 incarnation.check(answer)
+                if query.offset < answer.start:  # A stored batch may begin with records that have been deleted.
+                    after = answer.start - 1
+                    continue
                 batches = split(answer.data)
                 page = [event for batch in batches for event in unpack(batch, topic, partition) if event.offset > after]
                 if not page:
