@@ -30,7 +30,8 @@ class Bucket:
 class Object:
     """The metadata of an object.
 
-    `size` is in bytes, and is None for a common prefix or a delete marker. `version` is empty in an unversioned bucket.
+    `size` is in bytes, and is None for a common prefix or a delete marker. `version` is empty in an unversioned bucket,
+    except in a listing of versions, where it is "null".
     `content_type`, `meta` and `tags` are filled in only when a single object is read, as by `stat`. In a listing of
     versions, `latest` marks the newest version and `deleted` marks a delete marker.
     """

@@ -206,7 +206,7 @@ def _blobs() -> Rows:
             _size("tenfold.node.engines.blob.multipart.PART_BYTES_MIN"),
         ),
         (
-            "An object's user metadata is at most {} long.",
+            "The user metadata that an S3 client sends is at most {} long.",
             _size("tenfold.extensions.s3.protocols.s3.description.METADATA_BYTES_MAX"),
         ),
         ("An object has at most {} tags.", _count("tenfold.extensions.s3.protocols.s3.tags.OBJECT_TAGS_MAX")),

@@ -126,4 +126,5 @@ def to_plain(value: Any) -> Any:
         names = get_annotations(type(value), format=Format.FORWARDREF) if isinstance(value, tuple) else ()
         added = {name: getattr(value, name) for name in names}  # A named tuple may have further attributes.
         return {"type": type(value).__name__, **to_plain({**fields, **added})}
-    return list(map(to_plain, value)) if isinstance(value, list | tuple) else value
+    is_list = isinstance(value, Sequence) and not isinstance(value, str | bytes)
+    return list(map(to_plain, value)) if is_list else value

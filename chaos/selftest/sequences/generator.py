@@ -119,6 +119,8 @@ class StepGenerator:
         if self._opening or not issubclass(self._table, SpecifiedTable) or not self._table.timed:
             return None
         timed = self._operations[self._dice.choice(self._table.timed)]
+        if not timed.is_possible(self._dice.conditions):
+            return None
         return self._draw([timed._replace(arguments={**timed.arguments, "seconds": lambda dice: seconds})], Loss.NONE)
 
     def ends_early(self) -> bool:

@@ -194,6 +194,16 @@ async def replies_of[T](calls: Iterable[Awaitable[T]]) -> list[T | str]:
     return [refusal_or_raise(outcome) if isinstance(outcome, BaseException) else outcome for outcome in outcomes]
 
 
+async def all_of[T](calls: Iterable[Awaitable[T]]) -> list[T]:
+    """Make calls at once, and return their results. The first one's error is raised after all have ended."""
+    results = []
+    for outcome in await asyncio.gather(*calls, return_exceptions=True):
+        if isinstance(outcome, BaseException):
+            raise outcome
+        results.append(outcome)
+    return results
+
+
 async def eventually(is_done: Callable[[], Awaitable[bool]]) -> bool:
     """Wait for background work, and return whether it was done.
 

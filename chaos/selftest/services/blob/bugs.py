@@ -10,7 +10,7 @@ refers to it. `BodyReferences` counts those references, and garbage collection d
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import suppress
 
-from tenfold.chaos.selftest.bugs.patch import collect_bugs, plant
+from tenfold.chaos.selftest.bugs.patch import collect_bugs, inject_bug, plant
 from tenfold.client.blob import chunk_upload
 from tenfold.client.blob.coding import ErasureCode
 from tenfold.client.blob.operations import BlobOperations
@@ -18,17 +18,19 @@ from tenfold.cluster.blobs.redundancy import Layout
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.formats.chunks import BLOCK_BYTES
 from tenfold.node.engines.blob import handover
+from tenfold.node.engines.blob.bucket_settings import read_settings
 from tenfold.node.engines.blob.chunk_service import ChunkService
 from tenfold.node.engines.blob.objects import Objects
 from tenfold.node.engines.blob.references import BodyReferences
 from tenfold.node.engines.blob.repair import Repairer
-from tenfold.node.engines.blob.requests import ListObjects, OpContext, PutObject, WriteConditions
+from tenfold.node.engines.blob.requests import CopyObject, ListObjects, OpContext, PutObject, WriteConditions
 from tenfold.node.engines.blob.survey import Survey
 from tenfold.node.engines.blob.versions import ObjectVersions
 from tenfold.node.storage import chunks
 from tenfold.proto.gen.blob_pb2 import BlobAnswer, BlobBody, BlobObject, BlobResult, Chunks, ListChunks
 
 ORIGINAL_PUT = Objects.put
+ORIGINAL_COPY = Objects.copy
 ORIGINAL_CHECK_WRITE_CONDITIONS = ObjectVersions.check_write_conditions
 ORIGINAL_POLL = Repairer._poll
 ORIGINAL_CONFIRM = handover.Handover._confirm
@@ -140,12 +142,22 @@ def blob_if_etag_on_deleted_object(
         ORIGINAL_CHECK_WRITE_CONDITIONS(versions, bucket, key, conditions)
 
 
-@plant(Objects, "put", found_by="blob-whole")
+@plant(Objects, "put", found_by="blob-conforms")
 def objects_lose_their_end(objects: Objects, op: PutObject, context: OpContext) -> BlobResult:
     """An object of several blocks lacks its last byte."""
     if op.size > BLOCK_BYTES:
         op.size -= 1
     return ORIGINAL_PUT(objects, op, context)
+
+
+@plant(Objects, "copy", found_by="blob-conforms")
+def blob_copy_onto_itself_loses_data(objects: Objects, op: CopyObject, context: OpContext) -> BlobResult:
+    """Copying an object onto itself drops the last reference to its data."""
+    is_same_key = (op.source.bucket, op.source.key) == (context.bucket, op.key)
+    if not is_same_key or read_settings(objects._sql, context.bucket).versioning:
+        return ORIGINAL_COPY(objects, op, context)
+    with inject_bug(copies_need_nothing):
+        return ORIGINAL_COPY(objects, op, context)
 
 
 @plant(Objects, "list", found_by="blob-listed")

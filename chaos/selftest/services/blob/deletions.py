@@ -18,13 +18,14 @@ from random import Random
 
 from tenfold.chaos.selftest.checkers.register_model import ABSENT_VERSION
 from tenfold.chaos.selftest.history import EventFields
-from tenfold.chaos.selftest.services.blob.probes import REFUSALS
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, Completion, LogicalProcess
 from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot
 from tenfold.chaos.selftest.workloads.generic.register import FINAL_ATTEMPTS
 from tenfold.client.blob.state import s3_error_name
 from tenfold.cluster.errors import Code, TenfoldError
 
+REFUSALS = ("PreconditionFailed", "NoSuchKey")
+"""S3's errors for a condition that does not hold."""
 OPERATIONS_PER_LIFE = 7
 HEAD_STARTS_S = (0.0, 0.0, 0.001, 0.005)
 """The delete of a race begins this much earlier than the put."""

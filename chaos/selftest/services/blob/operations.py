@@ -1,105 +1,127 @@
 """The operations on buckets and objects."""
 
 import asyncio
-import json
 import os
 import tempfile
-from collections.abc import Sequence
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, suppress
+from functools import partial
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any
 
 from tenfold.chaos.selftest.sequences.dice import FLAG, Maybe, around, count_back, expand, payload, recent
 from tenfold.chaos.selftest.sequences.replies import DataLost
+from tenfold.chaos.selftest.sequences.specified_table import SHORT_TIMERS_S, SpecifiedTable
 from tenfold.chaos.selftest.sequences.table import (
     LONG_S,
     Role,
-    Table,
+    all_of,
     on_real_nodes,
     operation,
-    replies_of,
     reply_of,
     with_true_clocks,
 )
 from tenfold.chaos.selftest.services.blob.lost_chunks import find_lost_chunk
-from tenfold.chaos.selftest.services.queue.operations import deliver_outbox, peek_all
+from tenfold.chaos.selftest.services.blob.specification import BlobsSpecification
 from tenfold.client.blob.bodies import single_block
-from tenfold.client.blob.state import NULL_VERSION, Object
+from tenfold.client.blob.events import BlobEvent
+from tenfold.client.blob.state import Object
 from tenfold.client.blob.store import DELETE_BATCH_SIZE
-from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.client.lock.held import Held
+from tenfold.cluster.errors import Code, TenfoldError, not_found
 from tenfold.cluster.formats.chunks import BLOCK_BYTES, INLINE_BYTES_MAX
 from tenfold.proto.gen.blob_pb2 import BlobOp, BlobQuery
 
 BUCKETS = ("main", "main", "main", "other")
 KEYS = ("a", "b", "d/a", "d/é.txt")
 PREFIXES = ("", "", "d/", "m/")
+EXPIRING = "a"
+"""The only key with short rules. Each version that may have expired multiplies the possible states."""
 DATA = payload(INLINE_BYTES_MAX, BLOCK_BYTES, 1000, 2 * BLOCK_BYTES)
 TEXTS = Maybe([{}, {"k": "v"}, {"l": "", "m": "n"}])
 CONTENT_TYPE = Maybe(["text/plain", "a/b"])
 AGES = Maybe([0, LONG_S, 99 * LONG_S])
 VERSION = Maybe(recent)
+FENCE = Maybe(["current", "outdated"])
+INVALID = ({"key": ""}, {"key": "k" * 1025}, {"tags": dict.fromkeys("abcdefghijk", "")})
+UPLOADS_KEPT = 4
+PEEK_COUNT = 100
 UNREADABLE = (Code.UNAVAILABLE, Code.DEADLINE_PASSED, Code.DEADLINE_EXCEEDED)
 
 
-class Buckets(Table):
-    """Two buckets, which may be in different shards, and the queue and the topic of their notifications."""
+class Buckets(SpecifiedTable):
+    """Two buckets, which may be in different shards, a lock in the first one's shard, and a queue and a topic."""
 
     name = service = "blob"
-    sequences = 20
+    specification = BlobsSpecification
+    sequences = 16
     opening = ("create",)
     routine = "put"
-    normalisers = MappingProxyType(
-        {
-            **dict.fromkeys(("modified", "made", "made_ms")),  # They come from the client's clock.
-            "version": lambda version: version if version in ("", NULL_VERSION) else "an id",  # An id has a time.
-            "upload": bool,  # So has this id.
-        }
-    )
-    excluded = MappingProxyType(
-        {
-            "presign *.progress": "It sends no request.",
-            "locate": "The twin has other nodes. `blob-repaired` checks where the files are.",
-            "create.coding": "The twin has too few nodes for this check, so `set_up` stores the setting directly.",
-        }
-    )
+    timed = ("expire_soon",)
+    excluded = MappingProxyType({"presign *.progress": "It sends no request."})
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
+        self._names = [self.prefix + "main", self.prefix + "other"]
+        self._lock = "{" + self._names[0] + "}lock"
         self._events = self.prefix + "events"
         self._has_notifications = False
-        self._expires_markers = False
+        self._has_rules = False
+        self._seen: dict[tuple[str, str], dict[tuple[str, str], Object]] = {}
         self._uploads: list[tuple[str, str, str]] = []  # the bucket, the key and the id
-        self._tokens = 0
+        self._held: Held | None = None
+        self._fencing_tokens: list[int] = []
+        self._requests = 0
+
+    def initial_state(self) -> BlobsSpecification:
+        return BlobsSpecification({name: self._shards_of(name).pop() for name in (*self._names, self._lock)})
+
+    def shards(self) -> set[int]:
+        notified = [self._events, f"{self._events}-0"] if self._has_notifications else []
+        return self._shards_of(*self._names, *notified)
 
     def forget_metadata(self) -> None:
         self.client.blob._store._settings_cache.forget_all()
 
-    async def _versions(self, bucket: str, prefix: str = "") -> list[Object]:
-        return [entry async for entry in self.client.blob.scan(self.prefix + bucket, prefix, versions=True)]
+    @property
+    def _blob(self) -> Any:
+        return self.checked(self.client.blob)
+
+    async def _execute(self, kind: BlobOp.Kind.ValueType, bucket: str, **fields: Any) -> None:
+        await self.client.blob._store.execute(kind, bucket, **fields)
+
+    async def _scan(self, bucket: str, **options: Any) -> list[Object]:
+        async def read() -> list[Object]:
+            return [entry async for entry in self.client.blob.scan(bucket, **options)]
+
+        return await self.check("scan", read(), bucket, **options)
 
     async def _existing(self, bucket: str, key: str) -> tuple[str, str]:
-        """Return this object if it exists, and otherwise another one if there is any."""
-        for candidate in dict.fromkeys((bucket, *BUCKETS)):
-            if keys := [entry.key for entry in await self.client.blob.list(self.prefix + candidate, limit=len(KEYS))]:
-                return candidate, key if key in keys else keys[0]
-        return bucket, key
+        """Return this object if it exists or has existed, and otherwise another one if there is any."""
+        name = self.prefix + bucket
+        if (name, key) in self._seen:
+            return name, key
+        keys = [entry.key for entry in await self._blob.list(name, limit=len(KEYS))]
+        return name, key if key in keys or not keys else keys[0]
 
-    async def _resolve(self, bucket: str, key: str, options: dict[str, Any]) -> dict[str, Any]:
-        """Replace the positions in `version` and `if_etag` by the ids of this side."""
+    async def _options(self, bucket: str, key: str, fence: str = "", **options: Any) -> dict[str, Any]:
+        """Replace the positions in `version` and `if_etag` by those of versions that the key has or has had."""
+        if options.keys() & {"version", "if_etag"}:
+            for entry in reversed(await self._scan(bucket, prefix=key, versions=True)):
+                if entry.key == key:
+                    seen = self._seen.setdefault((bucket, key), {})
+                    seen.pop((entry.version, entry.etag), None)
+                    seen[entry.version, entry.etag] = entry
+        versions = list(self._seen.get((bucket, key), {}).values())
         for option, field in (("version", "version"), ("if_etag", "etag")):
             if option in options:
-                versions = (await self._versions(bucket, key))[::-1]
                 options[option] = getattr(count_back(versions, options[option]), field) if versions else ""
+        while fence and (self._held is None or (fence == "outdated" and len(self._fencing_tokens) < 2)):
+            await self.pass_lock_on()
+        if fence:
+            options["if_fence"] = self._lock, self._fencing_tokens[-1 if fence == "current" else -2]
         return options
-
-    async def _remove_lone_markers(self, bucket: str) -> None:
-        """Force the lifecycle rules. One for old versions also removes delete markers that hide nothing."""
-        after = ""
-        while self._expires_markers:
-            result = await self.client.blob._store.execute(BlobOp.EXPIRE, self.prefix + bucket, key=after)
-            if not result.has_more:
-                return
-            after = result.after
 
     async def _read_data(self, bucket: str, entry: Object) -> object:
         try:
@@ -114,46 +136,84 @@ class Buckets(Table):
                 ) from None
             raise
 
-    async def _describe(self, bucket: str) -> object:
-        blob = self.client.blob
-        name = self.prefix + bucket
-        versions = await self._versions(bucket)
-        stored = [entry for entry in versions if entry.key in KEYS and not entry.deleted]
-        return {
-            "settings": await blob.settings(name),
-            "versions": versions,
-            "metadata": await replies_of(blob.stat(name, entry.key, version=entry.version) for entry in stored),
-            "data": await replies_of(self._read_data(name, entry) for entry in stored),
-        }
+    async def _apply_rules(self, bucket: str) -> None:
+        """Run a pass of the background task, which may otherwise take an hour to come."""
+        cursor: dict[str, Any] = {}
+        while (result := await self.client.blob._store.execute(BlobOp.EXPIRE, bucket, **cursor)).has_more:
+            cursor = {"key": result.after, "upload": result.upload}
 
-    async def _notifications(self) -> object:
+    async def _read_bucket(self, bucket: str) -> None:
+        if self._has_rules:
+            await self.check("apply_rules", self._apply_rules(bucket), bucket)
+        await self._blob.settings(bucket)
+        for entry in await self._scan(bucket, versions=True):
+            if entry.key in KEYS and not entry.deleted:
+                await self._blob.stat(bucket, entry.key, version=entry.version)
+                await self.check("get", self._read_data(bucket, entry), bucket, entry.key, version=entry.version)
+
+    async def _read_events(self, destination: str) -> list[BlobEvent]:
+        for shard in sorted(self._shards_of(*self._names)):
+            await self.client.txn.deliver_outbox(shard)
+        bodies: list[bytes] = []
+        if destination == "stream":
+            bodies = [record.value or b"" async for record in self.client.stream.records(self._events)]
+        cursor = None
+        while destination == "queue":
+            page = await self.client.queue.peek(self._events, count=PEEK_COUNT, cursor=cursor)
+            bodies += [message.body for message in page.messages]
+            if not (cursor := page.cursor):
+                break
+        # Reversed, so that two events with the same `sequence` end up in the wrong order.
+        return sorted(map(BlobEvent.decode, bodies[::-1]), key=lambda event: (event.bucket, event.key, event.sequence))
+
+    async def contents(self) -> None:
+        for bucket in self._names:
+            await reply_of(self._read_bucket(bucket))
+        for bucket, key, upload in self._uploads:
+            await reply_of(self.check("parts", self._parts(bucket, key, upload), bucket, upload))
+        for destination in ("queue", "stream") if self._has_notifications else ():
+            await self.check("delivered", self._read_events(destination), destination)
+
+    async def remove(self) -> None:
         for bucket in ("main", "other"):
-            await deliver_outbox(self.client, self.prefix + bucket)
-        queued = [message.body for message in await peek_all(self.client, self._events)]
-        streamed = [record.value or b"" async for record in self.client.stream.records(self._events)]
-        return {"queue": _summarise_events(queued), "stream": _summarise_events(streamed)}
-
-    async def contents(self) -> object:
-        contents = {bucket: await reply_of(self._describe(bucket)) for bucket in ("main", "other")}
-        contents["uploads"] = await replies_of(self._parts(*upload) for upload in self._uploads)
-        return contents | {"events": self._has_notifications and await self._notifications()}
-
-    async def remove(self) -> object:
-        replies = {bucket: await reply_of(self.empty(bucket, drops=True)) for bucket in ("main", "other")}
+            await reply_of(self.empty(bucket, drops=True))
+        await self._release()
+        await self.contents()
         if self._has_notifications:
-            await self._notifications()
-            await replies_of([self.client.queue.drop(self._events), self.client.stream.drop(self._events)])
-        return replies
+            self._has_notifications = False
+            await self.client.queue.drop(self._events)
+            await self.client.stream.drop(self._events)
+
+    async def _release(self) -> None:
+        held, self._held = self._held, None
+        if held is not None:
+            await self.check("release", self.calls.follow(held).release(), self._lock)
+
+    async def close(self) -> None:
+        if self._held is not None:
+            with suppress(TenfoldError):
+                await self._held.release(deadline_s=1)
+
+    @operation(Role.CHANGES, 0.5)
+    async def pass_lock_on(self) -> None:
+        await self._release()
+
+        async def acquire() -> int:
+            self._held = await self.client.lock.acquire(self._lock, ttl=LONG_S)
+            return self._held.token
+
+        self._fencing_tokens.append(await self.check("acquire", acquire(), self._lock))
 
     # -- buckets -------------------------------------------------------------------------------------------------------
 
     @operation(Role.CHANGES, versions=(False, True), encrypted=FLAG, is_coded=FLAG)
     async def create(self, versions: bool, encrypted: bool = False, is_coded: bool = False) -> None:
         encrypted &= not self.side.conditions.is_simulated  # The master key is a file.
-        await self.client.blob.create(self.prefix + "other")
-        await self.client.blob.create(self.prefix + "main", versions=versions or None, encrypted=encrypted or None)
+        create = partial(self._blob.create, self._names[0], versions=versions or None, encrypted=encrypted or None)
+        await self._blob.create(self._names[1])
         if is_coded:
-            await self.set_up("main", {"coding": "2+1"})
+            await reply_of(create(coding="2+1"))
+        await create()
 
     @operation(
         Role.CHANGES,
@@ -161,20 +221,42 @@ class Buckets(Table):
         settings=({"versioning": "Enabled"}, {"versioning": "Suspended"}, {"coding": "2+1"}, {"coding": ""}),
     )
     async def set_up(self, bucket: str, settings: dict[str, str]) -> None:
-        await self.client.blob._store.execute(
-            BlobOp.CONFIGURE_BUCKET, self.prefix + bucket, settings=settings, fields=list(settings)
-        )
-
-    @operation(
-        Role.CHANGES, 1, with_true_clocks, bucket=BUCKETS, prefix=PREFIXES, after=AGES, older=AGES, unfinished=AGES
-    )
-    async def expire(self, bucket: str, prefix: str, **ages: int) -> None:
-        self._expires_markers |= bool(ages.get("older"))
-        await self.client.blob.expire(self.prefix + bucket, prefix, **ages)
-        await self._remove_lone_markers(bucket)
+        name = self.prefix + bucket
+        change = self._execute(BlobOp.CONFIGURE_BUCKET, name, settings=settings, fields=list(settings))
+        await self.check("configure", change, name, **settings)
 
     @operation(
         Role.CHANGES,
+        1,
+        with_true_clocks,
+        bucket=BUCKETS,
+        prefix=(*PREFIXES, EXPIRING),
+        after=AGES,
+        older=AGES,
+        unfinished=AGES,
+    )
+    async def expire(self, bucket: str, prefix: str, **ages: float) -> None:
+        self._has_rules = True
+        await self._blob.expire(self.prefix + bucket, prefix, **ages)
+
+    @operation(
+        Role.CHANGES,
+        1.5,
+        with_true_clocks,
+        bucket=BUCKETS,
+        kind=("after", "after", "older", "unfinished"),
+        seconds=SHORT_TIMERS_S,
+    )
+    async def expire_soon(self, bucket: str, kind: str, seconds: float) -> None:
+        await self.expire(bucket, EXPIRING, **{kind: seconds})
+        if kind == "unfinished":
+            await self.begin_upload(bucket, EXPIRING, "1B#0")
+        for _ in range({"after": 1, "older": 2}.get(kind, 0)):
+            await self.put(bucket, EXPIRING, "1B#0")
+
+    @operation(
+        Role.CHANGES,
+        1.5,
         bucket=BUCKETS,
         target=("queue", "stream"),
         events=Maybe([["created"], ["removed"]]),
@@ -183,33 +265,44 @@ class Buckets(Table):
         off=Maybe([False, True]),
     )
     async def notify(self, bucket: str, target: str, **options: Any) -> None:
-        self._has_notifications = True
-        await self.client.stream._topics.create_if_absent(self._events, 1)
-        options[target] = self._events
-        await self.client.blob.notify(self.prefix + bucket, **options)
+        if not self._has_notifications:
+            await self.client.stream.create(self._events)
+            await self.client.queue.create(self._events)
+            self._has_notifications = True
+        await self._blob.notify(self.prefix + bucket, **{target: self._events}, **options)
 
-    @operation(Role.DRAINS, bucket=BUCKETS, drops=lambda dice: dice.randrange(6) == 0)
-    async def empty(self, bucket: str, drops: bool = False) -> None:
-        # Markers go first. One that was left alone between two batches might expire, with another kind of event.
-        versions = sorted(await self._versions(bucket), key=lambda entry: not entry.deleted)
-        await self.client.blob.delete(self.prefix + bucket, versions)
+    @operation(Role.DRAINS, bucket=BUCKETS, drops=lambda dice: dice.randrange(6) == 0, fence=FENCE)
+    async def empty(self, bucket: str, drops: bool = False, fence: str = "") -> None:
+        name = self.prefix + bucket
+        options = await self._options(name, "", fence)
+        versions = await self._scan(name, versions=True)
+        await self.check("delete_list", self.client.blob.delete(name, versions, **options), name, versions, **options)
         if drops:
-            await self.client.blob.drop(self.prefix + bucket)
+            await self._blob.drop(name)
 
     @operation(Role.DRAINS, 0.5, bucket=BUCKETS, versions=(False, True))
     async def recreate(self, bucket: str, versions: bool) -> None:
-        await self.empty(bucket, drops=True)
-        await self.client.blob.create(self.prefix + bucket, versions=versions, exist_ok=False)
+        await reply_of(self._blob.drop(self.prefix + bucket))
+        await reply_of(self.empty(bucket, drops=True))
+        await self._blob.create(self.prefix + bucket, versions=versions, exist_ok=False)
 
-    @operation(Role.READS, bucket=BUCKETS, prefix=PREFIXES, delimiter=Maybe("/"), after=Maybe(KEYS), limit=(1, 3, 200))
-    async def list_objects(self, bucket: str, **options: Any) -> object:
-        buckets = [entry for entry in await self.client.blob.buckets() if entry.name.startswith(self.prefix)]
-        scanned = [entry async for entry in self.client.blob.scan(self.prefix + bucket, **options)]
-        return {
-            "buckets": buckets,
-            "scan": scanned,
-            "list": await self.client.blob.list(self.prefix + bucket, **options),
-        }
+    @operation(
+        Role.READS,
+        2,
+        bucket=BUCKETS,
+        prefix=PREFIXES,
+        delimiter=Maybe("/"),
+        after=Maybe(KEYS),
+        limit=(1, 3, 200),
+        versions=FLAG,
+    )
+    async def list_objects(self, bucket: str, versions: bool = False, **options: Any) -> None:
+        async def own_buckets() -> object:
+            return [entry for entry in await self.client.blob.buckets() if entry.name in self._names]
+
+        await self._scan(self.prefix + bucket, versions=versions, **options)
+        await self._blob.list(self.prefix + bucket, **options)
+        await self.check("buckets", own_buckets())
 
     # -- objects -------------------------------------------------------------------------------------------------------
 
@@ -222,21 +315,49 @@ class Buckets(Table):
         content_type=CONTENT_TYPE,
         meta=TEXTS,
         condition=Maybe([{"if_absent": True}, {"if_etag": 0}, {"if_etag": 1}]),
+        fence=FENCE,
     )
-    async def put(self, bucket: str, key: str, data: str, condition: Any = (), **options: Any) -> object:
-        options |= await self._resolve(bucket, key, dict(condition))
-        return await self.client.blob.put(self.prefix + bucket, key, expand(data), **options)
+    async def put(self, bucket: str, key: str, data: str, condition: Any = (), **options: Any) -> None:
+        name = self.prefix + bucket
+        await self._blob.put(name, key, expand(data), **await self._options(name, key, **options, **dict(condition)))
+
+    @operation(Role.CHANGES, 0.5, mistake=range(len(INVALID)))
+    async def write_invalid(self, mistake: int) -> None:
+        arguments: dict[str, Any] = {"bucket": self._names[0], "key": "b", "meta": {}, **INVALID[mistake]}
+        if "tags" not in arguments:
+            await reply_of(self._blob.put(data=b"", **arguments))
+        await self._blob.update_metadata(**arguments)
 
     @operation(Role.FILLS, 0.5, bucket=BUCKETS, count=around(10, DELETE_BATCH_SIZE))
-    async def put_many(self, bucket: str, count: int) -> object:
-        return await replies_of(
-            self.client.blob.put(self.prefix + bucket, f"m/{number}", "") for number in range(count)
-        )
+    async def put_many(self, bucket: str, count: int) -> None:
+        name, keys = self.prefix + bucket, [f"m/{number}" for number in range(count)]
+        await self.check("put_many", all_of(self.client.blob.put(name, key, "") for key in keys), name, keys)
+
+    @operation(Role.CHANGES, 0.5, bucket=BUCKETS, key=KEYS, data=DATA, is_file=(False, True))
+    async def abandon(self, bucket: str, key: str, data: str, is_file: bool) -> None:
+        name = self.prefix + bucket
+
+        async def first_half() -> AsyncIterator[bytes]:
+            yield expand(data)
+            raise InterruptedError
+
+        async def upload() -> None:
+            with suppress(InterruptedError):
+                if is_file:
+                    async with self.side.client.blob.open(name, key, "wb") as file:
+                        await file.write(expand(data))
+                        raise InterruptedError
+                await self.side.client.blob.put(name, key, first_half())
+
+        await self.check("abandon", upload(), name, key)
 
     @operation(Role.FILLS, 1, on_real_nodes, bucket=BUCKETS, key=KEYS, data=DATA, content_type=CONTENT_TYPE)
     async def write(self, bucket: str, key: str, data: str, **options: Any) -> None:
-        async with self.client.blob.open(self.prefix + bucket, key, "wb", **options) as file:
-            await file.write(expand(data))
+        async def write() -> None:
+            async with self.client.blob.open(self.prefix + bucket, key, "wb", **options) as file:
+                await file.write(expand(data))
+
+        await self.check("write", write(), self.prefix + bucket, key, expand(data), **options)
 
     @operation(
         Role.FILLS,
@@ -248,107 +369,151 @@ class Buckets(Table):
         content_type=CONTENT_TYPE,
         meta=TEXTS,
         if_changed=FLAG,
+        fence=FENCE,
+        time=(1000, 2000),
     )
-    async def upload_file(self, bucket: str, key: str, data: str, **options: Any) -> object:
-        with tempfile.NamedTemporaryFile(buffering=0) as file:
-            file.write(expand(data))
-            os.utime(file.name, (0, 0))  # The time becomes metadata.
-            return await self.client.blob.upload_file(file.name, self.prefix + bucket, key, **options)
+    async def upload_file(self, bucket: str, key: str, data: str, time: int = 1000, **options: Any) -> None:
+        name, content = self.prefix + bucket, expand(data)
+        options = await self._options(name, key, **options)
+        with tempfile.NamedTemporaryFile(buffering=0, suffix=".txt") as file:
+            file.write(content)
+            os.utime(file.name, (time, time))
+            upload = self.client.blob.upload_file(file.name, name, key, **options)
+            await self.check("upload_file", upload, {"data": content, "time": time}, name, key, **options)
 
     @operation(Role.READS, 1, on_real_nodes, bucket=BUCKETS, key=KEYS, version=VERSION, if_changed=FLAG)
-    async def download_file(self, bucket: str, key: str, **options: Any) -> object:
-        bucket, key = await self._existing(bucket, key)
-        options = await self._resolve(bucket, key, options)
-        with tempfile.TemporaryDirectory() as folder:
-            path = Path(folder, "object")
-            entry = await self.client.blob.download_file(self.prefix + bucket, key, path, **options)
-            return {"object": entry, "file": await asyncio.to_thread(path.read_bytes)}
+    async def download_file(self, bucket: str, key: str, **options: Any) -> None:
+        name, key = await self._existing(bucket, key)
+        options = await self._options(name, key, **options)
 
-    @operation(Role.READS, 2, bucket=BUCKETS, key=KEYS, version=VERSION, start=around(BLOCK_BYTES, 1000))
-    async def read_range(self, bucket: str, key: str, start: int, **options: Any) -> object:
-        bucket, key = await self._existing(bucket, key)
-        async with self.client.blob.open(
-            self.prefix + bucket, key, **await self._resolve(bucket, key, options)
-        ) as file:
-            file.seek(start)
-            return await file.read(BLOCK_BYTES)
+        async def download() -> object:
+            with tempfile.TemporaryDirectory() as folder:
+                path = Path(folder, "object")
+                entry = await self.client.blob.download_file(name, key, path, **options)
+                return {"object": entry} | await asyncio.to_thread(_read_file, path)
+
+        await self.check("download_file", download(), name, key, None, **options)
+
+    @operation(Role.READS, 2, bucket=BUCKETS, key=KEYS, version=VERSION, locates=FLAG)
+    async def get(self, bucket: str, key: str, locates: bool = False, **options: Any) -> None:
+        name = self.prefix + bucket
+        options = await self._options(name, key, **options)
+        await self._blob.stat(name, key, **options)
+        await (self._blob.locate if locates else self._blob.get)(name, key, **options)
+
+    @operation(
+        Role.CHANGES, 2, bucket=BUCKETS, key=KEYS, version=VERSION, start=around(BLOCK_BYTES, 1000), deletes=FLAG
+    )
+    async def read_range(self, bucket: str, key: str, start: int, deletes: bool = False, **options: Any) -> None:
+        """The object may be deleted while it is open. Its files then stay for a time that the simulator shortens."""
+        name, key = await self._existing(bucket, key)
+        options = await self._options(name, key, **options)
+        files: list[Any] = []
+
+        async def open_file() -> None:
+            files.append(await stack.enter_async_context(self.client.blob.open(name, key, "rb", **options)))
+
+        async def seek(offset: int, whence: int) -> object:
+            return files[0].seek(offset, whence)
+
+        async with AsyncExitStack() as stack:
+            await self.check("open", open_file(), name, key, **options)
+            size = await self.check("seek", seek(0, os.SEEK_END), 0, os.SEEK_END)
+            if deletes and isinstance(size, int) and size <= INLINE_BYTES_MAX:
+                await self._blob.delete(name, key, **options)
+            await self.check("seek", seek(start, os.SEEK_SET), start)
+            await self.checked(files[0]).peek(3)
+            await self.checked(files[0]).read(BLOCK_BYTES)
+            await self.checked(files[0]).read()
 
     @operation(Role.CHANGES, 3, bucket=BUCKETS, key=KEYS, version=VERSION, meta=TEXTS, tags=TEXTS)
     async def update_metadata(self, bucket: str, key: str, **options: Any) -> None:
-        bucket, key = await self._existing(bucket, key)
-        await self.client.blob.update_metadata(self.prefix + bucket, key, **await self._resolve(bucket, key, options))
+        name, key = await self._existing(bucket, key)
+        await self._blob.update_metadata(name, key, **await self._options(name, key, **options))
 
     @operation(Role.CHANGES, 4, bucket=BUCKETS, key=KEYS, to_bucket=BUCKETS, to_key=KEYS)
-    async def copy(self, bucket: str, key: str, to_bucket: str, to_key: str) -> object:
-        bucket, key = await self._existing(bucket, key)
-        return await self.client.blob.copy(self.prefix + bucket, key, self.prefix + to_bucket, to_key)
+    async def copy(self, bucket: str, key: str, to_bucket: str, to_key: str) -> None:
+        await self._blob.copy(*await self._existing(bucket, key), self.prefix + to_bucket, to_key)
 
-    @operation(Role.DRAINS, 5, bucket=BUCKETS, key=KEYS, version=VERSION, if_etag=Maybe([0, 0, 1]))
+    @operation(Role.FILLS, 2, bucket=BUCKETS, key=KEYS, to_key=Maybe(KEYS), deletes=FLAG)
+    async def share_files(self, bucket: str, key: str, to_key: str = "", deletes: bool = False) -> None:
+        """A copy of a large object shares the files of its source, which it may replace or outlive."""
+        name = self.prefix + bucket
+        await self.put(bucket, key, f"{INLINE_BYTES_MAX + 1}B#{key}")
+        await self._blob.copy(name, key, name, to_key or key)
+        if deletes and to_key:
+            await self._blob.delete(name, key)
+
+    @operation(Role.DRAINS, 5, bucket=BUCKETS, key=KEYS, version=VERSION, if_etag=Maybe([0, 0, 1]), fence=FENCE)
     async def delete(self, bucket: str, key: str, **options: Any) -> None:
-        await self.client.blob.delete(self.prefix + bucket, key, **await self._resolve(bucket, key, options))
-        await self._remove_lone_markers(bucket)
+        await self._blob.delete(self.prefix + bucket, key, **await self._options(self.prefix + bucket, key, **options))
 
     @operation(Role.DRAINS, bucket=BUCKETS, key=KEYS)
-    async def delete_with_token(self, bucket: str, key: str) -> object:
-        self._tokens += 1
-        fields: dict[str, Any] = {"targets": [{"key": key}], "token": f"{self.prefix}{self._tokens}".encode()}
-        result = await self.idempotent(
-            lambda: self.client.blob._store.execute(BlobOp.DELETE, self.prefix + bucket, **fields)
-        )
-        await self._remove_lone_markers(bucket)
-        return result
+    async def delete_with_token(self, bucket: str, key: str) -> None:
+        self._requests += 1
+        name, token = self.prefix + bucket, f"{self.prefix}{self._requests}"
+        delete = partial(self._execute, BlobOp.DELETE, name, targets=[{"key": key}], token=token.encode())
+        await self.idempotent(lambda: self.check("delete_once", delete(), name, key, token))
 
     # -- multipart uploads, which `upload_file` uses only from 16 MiB on -----------------------------------------------
 
-    async def _parts(self, bucket: str, key: str, upload: str) -> list[dict[str, object]]:
+    async def _parts(self, bucket: str, key: str, upload: str) -> list[dict[str, Any]]:
         answer = await self.client.blob._store.run_query(BlobQuery.PARTS, bucket, key=key, upload=upload, count=100)
+        if answer.uploads[0].completed:
+            raise not_found("NoSuchUpload: the upload is completed")
         return [{"number": part.number, "etag": part.etag, "size": part.size} for part in answer.parts]
 
     @operation(Role.FILLS, 2, bucket=BUCKETS, key=KEYS, data=DATA)
-    async def begin_upload(self, bucket: str, key: str, data: str) -> object:
-        result = await self.client.blob._store.execute(BlobOp.BEGIN_UPLOAD, self.prefix + bucket, key=key)
-        self._uploads.append((self.prefix + bucket, key, result.upload))
-        return await self.upload_part(0, 1, data)
+    async def begin_upload(self, bucket: str, key: str, data: str) -> None:
+        name = self.prefix + bucket
+
+        async def begin() -> str:
+            return (await self.client.blob._store.execute(BlobOp.BEGIN_UPLOAD, name, key=key)).upload
+
+        self._uploads.append((name, key, await self.check("begin_upload", begin(), name, key)))
+        del self._uploads[:-UPLOADS_KEPT]
+        await self.upload_part(0, 1, data)
 
     @operation(Role.CHANGES, 2, position=recent, part=(1, 2, 3), data=DATA)
-    async def upload_part(self, position: int, part: int, data: str) -> object:
-        if not self._uploads:
-            return None
-        bucket, key, upload = count_back(self._uploads, position)
-        return await self.client.blob._store.upload_and_commit(
-            bucket, key, lambda: single_block(expand(data)), part={"number": part}, upload=upload
-        )
+    async def upload_part(self, position: int, part: int, data: str) -> None:
+        if self._uploads:
+            bucket, key, upload = count_back(self._uploads, position)
+            request = self.client.blob._store.upload_and_commit(
+                bucket, key, lambda: single_block(expand(data)), part={"number": part}, upload=upload
+            )
+            await self.check("upload_part", request, bucket, upload, part, expand(data))
 
-    @operation(Role.FILLS, 3, bucket=BUCKETS, key=KEYS, data=DATA, skipped_parts=(0, 0, 1))
-    async def complete_upload(self, bucket: str, key: str, data: str, skipped_parts: int) -> object:
-        """Complete the newest upload. If there is none, the other arguments begin one."""
-        if not self._uploads:
+    @operation(Role.FILLS, 3, bucket=BUCKETS, key=KEYS, data=DATA, skipped_parts=(0, 0, 1), position=Maybe(recent))
+    async def complete_upload(
+        self, bucket: str, key: str, data: str, skipped_parts: int, position: int | None = None
+    ) -> None:
+        """Complete an earlier upload, which may have ended. Without a `position`, the other arguments begin one."""
+        if position is None or not self._uploads:
             await self.begin_upload(bucket, key, data)
-        name, key, upload = self._uploads.pop()
-        parts = await self._parts(name, key, upload)
+            await self.upload_part(0, 2, f"{skipped_parts + 1}B#0")
+        name, key, upload = count_back(self._uploads, position or 0)
+        listed = await reply_of(self.check("parts", self._parts(name, key, upload), name, upload))
+        parts = [{"number": 1, "etag": "00"}] if isinstance(listed, str) else listed[skipped_parts:] or listed
         # Only a resumable upload may have parts of less than 5 MiB before its last.
-        fields: dict[str, Any] = {"key": key, "upload": upload, "parts": parts[skipped_parts:] or parts}
-        fields["resumable"] = len(fields["parts"]) > 1
-        result = await self.client.blob._store.execute(BlobOp.COMPLETE_UPLOAD, name, **fields)
+        fields: dict[str, Any] = {"key": key, "upload": upload, "parts": parts, "resumable": len(parts) > 1}
 
-        async def complete_again() -> None:
-            """It may be refused once the object is gone, but it must change nothing."""
-            await reply_of(self.client.blob._store.execute(BlobOp.COMPLETE_UPLOAD, name, **fields))
+        async def complete() -> object:
+            result = await self.client.blob._store.execute(BlobOp.COMPLETE_UPLOAD, name, **fields)
+            return {"etag": result.etag, "size": result.size}
 
-        self.retries.append((complete_again, None))
-        return {"etag": result.etag, "size": result.size}
+        numbers = [part["number"] for part in parts]
+        await self.idempotent(lambda: self.check("complete_upload", complete(), name, upload, numbers))
 
     @operation(Role.DRAINS, position=recent)
     async def abort_upload(self, position: int) -> None:
         if self._uploads:
             bucket, key, upload = count_back(self._uploads, position)
-            await self.client.blob._store.execute(BlobOp.ABORT_UPLOAD, bucket, key=key, upload=upload)
+            abort = self._execute(BlobOp.ABORT_UPLOAD, bucket, key=key, upload=upload)
+            await self.check("abort_upload", abort, bucket, upload)
 
 
-def _summarise_events(messages: Sequence[bytes]) -> list[tuple[str, str]]:
-    """The rest of an event has times and ids, and the events of concurrent writes have no order."""
-    records = [record for message in messages for record in json.loads(message)["Records"]]
-    return sorted((record["s3"]["object"]["key"], record["eventName"]) for record in records)
+def _read_file(path: Path) -> dict[str, object]:
+    return {"data": path.read_bytes(), "time": path.stat().st_mtime}
 
 
 TABLES = (Buckets,)

@@ -138,13 +138,6 @@ def test_no_write_is_timed_if_a_node_has_not_confirmed_that_it_is_slow(monkeypat
     assert (result.verdict, trials) == ("ok", ["info", "info"]), describe(result)
 
 
-@pytest.mark.long
-def test_a_probe_sends_conditions_against_a_deleted_object():
-    with inject_bug(CATALOGUE["blob-if-etag-on-deleted-object"]):
-        result = run_seed(scenarios("blob", failovers=("kill",), guarantee="blob-conditional"))
-    assert result.failed_guarantee == "blob-conditional" and "had been deleted" in result.reasons[0], describe(result)
-
-
 def test_only_the_faults_that_were_asked_for_are_staged():
     assert failovers_for(("pause-leader", "partition", "kill", "kill-leader")) == ("kill", "pause")
     assert failovers_for(("partition", "power")) == ()
