@@ -120,7 +120,7 @@ async def streams_read_backwards(stream: Stream, *arguments: Any, **options: Any
     return (await ORIGINAL_READ(stream, *arguments, **options))[::-1]
 
 
-@plant(Store, "_write_rows", found_by="stream-windows")
+@plant(Store, "_write_rows", found_by="stream-conforms")
 def windows_lose_their_rows(store: Store, part: GroupPart, call: CallContext) -> None:
     """A worker's offset is committed without the state of its windows."""
 

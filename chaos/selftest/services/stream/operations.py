@@ -1,386 +1,363 @@
-"""The operations on topics, including the low-level ones on which consumer groups and Kafka's producers are built."""
+"""The operations on topics. `low_level.py` has those on which consumer groups and Kafka's producers are built."""
 
-from collections import Counter
+from collections.abc import AsyncIterable, Awaitable, Callable
+from contextlib import aclosing, suppress
 from functools import partial
-from types import MappingProxyType
 from typing import Any
 
-from tenfold.chaos.selftest.sequences.dice import FLAG, Dice, Maybe, around, expand, payload
-from tenfold.chaos.selftest.sequences.table import LONG_S, Role, Table, eventually, operation, replies_of, reply_of
+from tenfold.chaos.selftest.history import Json
+from tenfold.chaos.selftest.sequences.conformance import to_plain
+from tenfold.chaos.selftest.sequences.dice import FLAG, Dice, Maybe, count_back, expand
+from tenfold.chaos.selftest.sequences.replies import Incomparable
+from tenfold.chaos.selftest.sequences.specified_table import SHORT_TIMERS_S, SpecifiedTable
+from tenfold.chaos.selftest.sequences.table import LONG_S, Role, all_of, operation, reply_of
+from tenfold.chaos.selftest.services.stream.low_level import COUNT, KEYS, PARTITIONS, VALUE, Groups, Producers, moment
+from tenfold.chaos.selftest.services.stream.specification import StreamsSpecification
+from tenfold.client.stream import windows as window_kinds
+from tenfold.client.stream.group import LEAVE_TIMEOUT_S, SESSION_TIMEOUT_MS_MIN
 from tenfold.client.stream.topics import GroupStoreClient
-from tenfold.cluster.formats.record_batches import Record, pack, split
-from tenfold.cluster.limits import MIB
-from tenfold.proto.gen.stream_group_pb2 import GroupOp, GroupPart, GroupQuery, GroupRow, GroupTopic
-from tenfold.proto.gen.stream_pb2 import StreamOp, StreamQuery, StreamTransaction
+from tenfold.cluster.formats.record_batches import Record, murmur2
+from tenfold.proto.gen.stream_group_pb2 import GroupOp, GroupPart, GroupTopic
+from tenfold.proto.gen.stream_pb2 import StreamOp
 
-PAST_S = 1_600_000_000
-"""The timestamps that steps choose begin here, long before any clock's time."""
-PAST_SPAN_S = 1000
-KEYS = ("x", "y", "z")
-PARTITIONS = (0, 0, 0, 1, 2)
-MEMBERS = ("ann", "ann", "bob")
-VALUE = payload(128, 4096, 32_768)
-COUNT = around(10, 130)
-SHORTEST_RETENTION_S = 0.001
-SESSION_MS = 3_600_000
-TRANSACTION_TIMEOUT_MS = 900_000
-REMEMBERED_BATCHES = 5
-"""A partition recognises the retries of this many batches of a producer."""
+IDLE_S = 0.2
+RETENTION = Maybe([0, LONG_S, LONG_S, *SHORT_TIMERS_S])
+RETENTION_BYTES = Maybe([0, 1, 300, 5000, 10**9])
+COMPACTED = Maybe([True, False])
+WINDOWS = (["tumbling", 10], ["hopping", 10, 5], ["sliding", 10], ["session", 4.5])
+EVENT_TIMES = tuple(4_000_000_000 + second for second in (0, 3, 21, 9, 10, 3, 35, 19))
+"""They are in the future, and closer together than the lateness, so that no window closes."""
 
 
-def moment(dice: Dice) -> int:
-    return PAST_S + dice.randrange(PAST_SPAN_S)
+def _position(dice: Dice) -> Json:
+    return dice.choice(["earliest", "latest", moment(dice), {"offset": dice.choice((0, 1, 2, 9))}])
 
 
-class TopicTable(Table):
-    """What the tables of streams share. A sequence has one topic and one consumer group."""
+class Topics(SpecifiedTable):
+    """One topic, with a group of consumers and a group for each kind of windows."""
 
-    service = "stream"
-    opening = ("create",)
-    normalisers = MappingProxyType(
-        {
-            **dict.fromkeys(("leader", "replicas")),  # The twin has other nodes.
-            "topic": None,  # It is the same throughout.
-            "time_ms": lambda time_ms: min(time_ms, 1000 * (PAST_S + 2 * PAST_SPAN_S)),  # `append` reads the clock.
-            **dict.fromkeys(("number", "epoch")),  # They count the commits of the whole shard.
-            "producer": None,  # Other clients also use up producer ids.
-        }
-    )
-
-    def __init__(self, *arguments: Any) -> None:
-        super().__init__(*arguments)
-        self.topic = self.prefix + "topic"
-        self.group = self.prefix + "group"
-
-    def forget_metadata(self) -> None:
-        self.client.stream._topics.metadata_cache.pop(self.topic, None)
-
-    async def _run_in_partition(self, partition: int, **fields: Any) -> Any:
-        op = StreamOp(topic=self.topic, partition=partition, **fields)
-        (result,) = await self.client.stream._topics.run(self.client.stream._topics.shard_of(self.topic, partition), op)
-        return result
-
-    async def _run_by_name(self, name: str, **fields: Any) -> Any:
-        (result,) = await self.client.stream._topics.run(
-            self.client.txn.shard_of(name.encode()), StreamOp(name=name, **fields)
-        )
-        return result
-
-    async def _read_all(self, partition: int) -> list[Record]:
-        records: list[Record] = []
-        offset = 0
-        while True:
-            page, next_offset = await self.client.stream.read_page(self.topic, partition, offset)
-            records += page
-            if next_offset <= offset:
-                return records
-            offset = next_offset
-
-    async def _await_deletion(self, partition: int, retained_bytes: int = 0, *, expires_all: bool = False) -> bool:
-        """Wait until the batches are deleted that were trimmed, have expired, or exceed `retained_bytes`."""
-
-        async def is_done() -> bool:
-            start = (await self._run_in_partition(partition, kind=StreamOp.TRIM)).offset  # It trims nothing.
-            query = StreamQuery(topic=self.topic, partition=partition, offset=start, bytes_max=4 * MIB)
-            answer = await self.client.stream._reader.query_partition(query)
-            newer_bytes = sum(map(len, list(split(answer.data))[1:]))
-            is_over_limit = bool(answer.data) if expires_all else 0 < retained_bytes <= newer_bytes
-            return answer.bytes <= len(answer.data) and not is_over_limit
-
-        return await eventually(is_done)
-
-    async def _trim_all_but(self, keeping: int) -> object:
-        """Delete all but the newest records of each partition, as Kafka's DeleteRecords does."""
-        replies = []
-        for state in await self.client.stream.describe(self.topic):
-            result = await self._run_in_partition(
-                state.partition, kind=StreamOp.TRIM, offset=max(0, state.end - keeping)
-            )
-            replies.append({"start": result.offset, "deleted": await self._await_deletion(state.partition)})
-        return replies
-
-    async def contents(self) -> dict[str, object]:
-        stream = self.client.stream
-        topics = await stream.list(self.prefix)
-        partitions = await stream.describe(self.topic) if topics else []
-        return {
-            "settings": topics,
-            "partitions": partitions,
-            "records": {f"partition {one.partition}": await self._read_all(one.partition) for one in partitions},
-            "offsets": await stream._topics.offsets_and_pending(self.group),
-        }
-
-    async def remove(self) -> None:
-        await self.client.stream.drop(self.topic)
-
-
-class Topics(TopicTable):
-    """Records, events, retention and consumer groups."""
-
-    name = "stream"
+    name = service = "stream"
+    specification = StreamsSpecification
     sequences = 20
+    opening = ("create",)
     routine = "produce_many"
     emptying = "trim"
-    excluded = MappingProxyType(
-        {
-            "follow": "It calls `read` until a timer ends.",
-            "partitions read_page.wait records.start records.until": "`records`, `read` and `replay` use them.",
-            "consume windows count_windows": "They commit by a timer. `heartbeat` and `commit` send their requests.",
-        }
-    )
+    timed = ("expire", "fall_silent")
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
-        self._last_events: dict[str, int] = {}
-        self._assignments: dict[str, list[GroupPart]] = {}
-        self._may_have_retention = False
+        self._topic = self.prefix + "topic"
+        self._group = self.prefix + "group"
+        self._exists = False
+        self._event_offsets: dict[str, list[int]] = {}
+        self._silent: dict[str, tuple[float, list[GroupPart]]] = {}  # by group: the timeout, and the owner's parts
+        self._silent_groups: list[str] = []
+
+    def initial_state(self) -> StreamsSpecification:
+        return StreamsSpecification({key.encode(): murmur2(key.encode()) for key in KEYS})
+
+    def shards(self) -> set[int]:
+        partitions = [f"{self._topic}-{number}" for number in range(max(PARTITIONS) + 1)]
+        return self._shards_of(*partitions, self._group, *self._silent)
+
+    def forget_metadata(self) -> None:
+        self.client.stream._topics.metadata_cache.pop(self._topic, None)
+
+    @property
+    def _stream(self) -> Any:
+        return self.checked(self.client.stream)
+
+    async def _records(self, **options: Any) -> None:
+        await self.check(
+            "records", _collect(self.client.stream.records, self._topic, **options), self._topic, **options
+        )
+
+    async def _positions(self, **options: Any) -> dict[str, Any]:
+        """Turn each drawn offset into one for every partition. None is beyond its end, for which a call would wait."""
+        for name, value in options.items():
+            if isinstance(value, dict):
+                states = await self._stream.describe(self._topic)
+                options[name] = {state.partition: min(value["offset"], state.end) for state in states}
+        return options
+
+    async def contents(self) -> None:
+        for group in list(self._silent):
+            await self._take_over(group)
+        await self._stream.offsets(self._group)
+        if await self._stream.list(self.prefix):
+            await self._records()
+            await self._describe()
+            for key in self._event_offsets:
+                await self._stream.events(self._topic, key.encode())
+
+    async def _describe(self) -> None:
+        await self._stream.describe(self._topic)
+
+    async def remove(self) -> None:
+        for group in self._silent_groups:
+            await self._groups.forget(group)
+        self._silent.clear()
+        await self.drop()
+
+    # -- topics --------------------------------------------------------------------------------------------------------
+
+    @operation(
+        Role.CHANGES,
+        partitions=(1, 1, 2, 3),
+        retention=RETENTION,
+        retention_bytes=RETENTION_BYTES,
+        compacted=COMPACTED,
+        exist_ok=Maybe([False, True]),
+    )
+    async def create(self, **settings: Any) -> None:
+        await self._stream.create(self._topic, **settings)
+        self._exists = True
+
+    @operation(
+        Role.CHANGES,
+        2,
+        partitions=Maybe([2, 3, 3, 1001]),
+        retention=RETENTION,
+        retention_bytes=RETENTION_BYTES,
+        compacted=COMPACTED,
+    )
+    async def change(self, **settings: Any) -> None:
+        await self._stream.change(self._topic, **settings)
+        self.forget_metadata()
+
+    @operation(Role.CHANGES, 0.5, seconds=SHORT_TIMERS_S, key=KEYS)
+    async def expire(self, seconds: float, key: str) -> None:
+        await self.produce(key=key)
+        await self.change(retention=seconds)
+
+    @operation(Role.DRAINS, 0.4)
+    async def drop(self) -> None:
+        self._exists = False
+        await self._stream.drop(self._topic)
+
+    @operation(Role.DRAINS, 4, keeping=(0, 0, 0, 1, 3))
+    async def trim(self, keeping: int) -> None:
+        """Delete all but the newest records of each partition."""
+        topics = self.client.stream._topics
+
+        async def trim(partition: int, offset: int) -> int:
+            op = StreamOp(kind=StreamOp.TRIM, topic=self._topic, partition=partition, offset=offset)
+            return (await topics.run(topics.shard_of(self._topic, partition), op))[0].offset
+
+        for state in await self._stream.describe(self._topic):
+            arguments = state.partition, max(0, state.end - keeping)
+            await self.check("trim", trim(*arguments), self._topic, *arguments)
+
+    # -- records -------------------------------------------------------------------------------------------------------
+
+    @operation(
+        Role.FILLS,
+        6,
+        value=Maybe(VALUE),
+        key=(*KEYS, *KEYS, None),
+        time=lambda dice: dice.choice([None, moment(dice), moment(dice)]),
+        partition=Maybe(PARTITIONS),
+        has_headers=FLAG,
+    )
+    async def produce(self, key: str | None, value: str = "", has_headers: bool = False, **options: Any) -> None:
+        options |= {"key": key and key.encode(), "headers": {"h": b"1", "empty": b""} if has_headers else None}
+        arguments = self._topic, expand(value) if value else None
+        request = self.client.stream.produce(*arguments, **options)
+        await self.check("produce" if self._exists else "create_and_produce", request, *arguments, **options)
+        self._exists = True
+
+    @operation(Role.FILLS, 3, count=COUNT, key=KEYS, time=moment)
+    async def produce_many(self, count: int, key: str, time: int) -> None:
+        records = [(b"%d" % number, time + number % 7) for number in range(max(1, count))]
+        requests = all_of(self.client.stream.produce(self._topic, value, key=key, time=at) for value, at in records)
+        await self.check("produce_many", requests, self._topic, key.encode(), records)
+
+    @operation(Role.FILLS, 4, key=KEYS, count=(1, 1, 2, 20, 0), expected=(None, "last", "last", "outdated", -1, 0))
+    async def append(self, key: str, count: int, expected: Any) -> None:
+        offsets = self._event_offsets.setdefault(key, [-1])
+        if isinstance(expected, str):
+            expected = count_back(offsets, int(expected == "outdated"))
+        events = [b"%d" % number for number in range(count)]
+        offsets.append(await self._stream.append(self._topic, key.encode(), *events, expected=expected))
+
+    @operation(Role.READS, 2, partition=PARTITIONS, offset=COUNT, wait=Maybe([0.05]))
+    async def read(self, partition: int, offset: int, **options: Any) -> None:
+        await self._stream.partition_count(self._topic)
+        await self._stream.read(self._topic, partition, offset, **options)
+        await self._stream.read_page(self._topic, partition, offset, **options)
+
+    @operation(Role.READS, 3, partition=PARTITIONS, time=_position)
+    async def seek(self, partition: int, time: Any) -> None:
+        await self._stream.partitions(self._topic, None)
+        await self._stream.resolve_offset(self._topic, partition, **await self._positions(start=time))
+
+    @operation(Role.READS, 2, start=Maybe(_position), until=Maybe(_position), partition=Maybe(PARTITIONS))
+    async def records(self, **options: Any) -> None:
+        await self._records(**await self._positions(**options))
+
+    @operation(Role.READS, start=Maybe(_position), partition=Maybe([0]))
+    async def follow(self, **options: Any) -> None:
+        options = await self._positions(**options, idle=IDLE_S)
+
+        async def follow() -> object:
+            records = await _collect(self.client.stream.follow, self._topic, **options)
+            return sorted(records, key=lambda record: record.partition)
+
+        await self.check("follow", follow(), self._topic, **options)
+
+    @operation(Role.DRAINS, 0.3)
+    async def recreate_under_follower(self) -> None:
+        await reply_of(self.drop())
+        await self.produce("x")
+        async with aclosing(self.side.client.stream.follow(self._topic)) as follower:
+            await anext(follower)
+            await self.drop()
+            await self.produce_many(3, "x", 0)
+            await self.check("follow_into_new_topic", anext(follower))
+
+    @operation(Role.READS, key=KEYS, after=Maybe(COUNT))
+    async def events(self, key: str, **options: Any) -> None:
+        await self._stream.events(self._topic, key.encode(), **options)
+
+    @operation(Role.READS, until=Maybe(_position), snapshots=Maybe(["records"]))
+    async def replay(self, **options: Any) -> None:
+        options = await self._positions(**options)
+        replay = self.client.stream.replay(self._topic, _keep_fields, [], **options)
+        await self.check("replay", replay, self._topic, None, [], **options)
+
+    # -- consumer groups -----------------------------------------------------------------------------------------------
+
+    async def _in_one_session[T](self, membership: Awaitable[T]) -> T:
+        began_s = self.side.leaders.now_s()
+        result = await membership
+        if self.side.leaders.now_s() - began_s >= LEAVE_TIMEOUT_S:
+            raise Incomparable("the member may have left without its last commit")
+        return result
+
+    @operation(
+        Role.CHANGES,
+        3,
+        failures=lambda dice: [dice.random() < 0.3 for _ in range(dice.choice((1, 2, 5)))],
+        most=Maybe([2, 1000]),
+        start=Maybe(_position),
+        silence=Maybe([60]),
+    )
+    async def consume(self, failures: list[bool], most: int = 0, **options: Any) -> None:
+        """Take a delivery for each item of `failures`, which says whether its block raises."""
+        await self._describe()  # A consumer would wait for a missing topic.
+        options = await self._positions(**options, group=self._group, idle=IDLE_S)
+
+        async def consume() -> object:
+            consumer = self.client.stream.consume(self._topic, **options)
+            loop: AsyncIterable[Any] = consumer.batches(most) if most else consumer
+            deliveries: list[Json] = []
+            try:
+                async for delivery in loop:
+                    has_raised = failures[len(deliveries)]
+                    with suppress(InterruptedError), delivery as item:
+                        deliveries.append({"records": item if most else [item], "has_raised": has_raised})
+                        if has_raised:
+                            raise InterruptedError
+                    if len(deliveries) == len(failures):
+                        break
+            finally:
+                await consumer.close()
+            offsets = {row.partition: row.offset for row in await self.client.stream.offsets(self._group)}
+            return {"deliveries": deliveries, "was_idle": len(deliveries) < len(failures), "offsets": offsets}
+
+        await self.check("consume", self._in_one_session(consume()), self._topic, **options)
 
     @property
     def _groups(self) -> GroupStoreClient:
         return GroupStoreClient(self.client.txn)
 
-    async def _existing(self, partition: int) -> int:
-        return partition and partition % (await self.client.stream.partition_count(self.topic) or 1)
+    async def _heartbeat(self, group: str, member: str, seconds: float) -> list[GroupPart]:
+        topics = [GroupTopic(topic=group, partitions=1)]
+        beat = self._groups.do(group, kind=GroupOp.BEAT, member=member, silent_ms=int(1000 * seconds), topics=topics)
+        return list((await beat).parts)
 
-    async def _after_retention(self, reply: object) -> object:
-        for topic in await self.client.stream.list(self.prefix) if self._may_have_retention else ():
-            expires_all = topic.retention == SHORTEST_RETENTION_S
-            for partition in range(topic.partitions if expires_all or topic.retention_bytes else 0):
-                if not await self._await_deletion(partition, topic.retention_bytes, expires_all=expires_all):
-                    return f"retention did not finish in partition {partition}"
-        return reply
+    @operation(Role.CHANGES, 0.7, seconds=SHORT_TIMERS_S)
+    async def fall_silent(self, seconds: float) -> None:
+        """A member of a new group stops, as if its process had been paused. `contents` lets another take over."""
+        seconds = max(seconds, SESSION_TIMEOUT_MS_MIN / 1000)
+        self._silent_groups.append(group := f"{self._group}{len(self._silent_groups)}")
 
-    async def contents(self) -> dict[str, object]:
-        contents = await super().contents()
-        contents["events"] = {key: await reply_of(self.events(key)) for key in self._last_events}
-        if self._assignments:
-            contents["owners"] = await self._groups.partition_states(self.group)
-            contents["rows"] = await self._groups.ask(self._groups.query(self.group, kind=GroupQuery.ROWS))
-        return contents
+        async def join() -> bool:
+            self._silent[group] = seconds, await self._heartbeat(group, "first", seconds)
+            return bool(self._silent[group][1])
 
-    @operation(Role.CHANGES, partitions=(1, 1, 2, 3), retention=Maybe([LONG_S]), retention_bytes=Maybe([300, 10**9]))
-    async def create(self, **settings: Any) -> None:
-        self._may_have_retention |= "retention_bytes" in settings
-        await self.client.stream.create(self.topic, **settings)
+        await self.check("fall_silent", join(), group, seconds)
+
+    async def _take_over(self, group: str) -> None:
+        seconds, parts = self._silent[group]
+
+        async def take_over() -> bool:
+            return bool(await self._heartbeat(group, "second", seconds))
+
+        async def commit() -> object:
+            progress = [GroupPart(topic=group, epoch=part.epoch, offset=1) for part in parts]
+            result = await self._groups.do(group, kind=GroupOp.COMMIT, member="first", parts=progress)
+            return {"is_refused": bool(result.lost), "offsets": await self.client.stream.offsets(group)}
+
+        if await self.check("take_over", take_over(), group):
+            del self._silent[group]
+            await self.check("commit_as_former_owner", commit(), group)
 
     @operation(
         Role.CHANGES,
         2,
-        partitions=Maybe([2, 3]),
-        retention=Maybe([0, SHORTEST_RETENTION_S, LONG_S]),
-        retention_bytes=Maybe([0, 1, 300, 5000]),
+        shape=(*WINDOWS, [3, None], [3, 1]),
+        reducer=("sum", "sum", "sum", "renamed"),
+        start=Maybe(["earliest"]),
+        silence=Maybe([60]),
+        forgets=Maybe([False, False, True]),
     )
-    async def change(self, **settings: Any) -> object:
-        self._may_have_retention = True
-        await self.client.stream.change(self.topic, **settings)
-        self.forget_metadata()
-        return await self._after_retention(None)
+    async def aggregate(self, shape: Json, reducer: str, forgets: bool = False, **options: Any) -> None:
+        await self._describe()
+        options |= {"group": self.prefix + "windows", "idle": IDLE_S}
+        stream, (size, *rest) = self.client.stream, shape
+        total = window_kinds.total(_offset_from_one).named(reducer)
 
-    @operation(Role.DRAINS, 0.4)
-    async def drop(self) -> None:
-        await self.remove()
+        async def results(aggregation: Any, describe: Callable[[Any], Json]) -> object:
+            await aggregation
+            return sorted([describe(window) async for window in aggregation.results()])
 
-    @operation(Role.FILLS, 6, value=Maybe(VALUE), key=KEYS, time=moment, partition=Maybe([0]), has_headers=FLAG)
-    async def produce(self, value: str = "", has_headers: bool = False, **options: Any) -> object:
-        """Each record has a key, because the partition of other records depends on their timing."""
-        headers = {"h": b"1", "empty": b""} if has_headers else None
-        data = expand(value) if value else None
-        return await self._after_retention(
-            await self.client.stream.produce(self.topic, data, headers=headers, **options)
-        )
-
-    @operation(Role.FILLS, 3, count=COUNT, key=KEYS, time=moment)
-    async def produce_many(self, count: int, key: str, time: int) -> object:
-        produce = partial(self.client.stream.produce, self.topic, key=key)
-        positions = await replies_of(produce(str(number), time=time + number % 7) for number in range(count))
-        return await self._after_retention(positions)
-
-    @operation(Role.FILLS, 5, key=KEYS, count=(1, 1, 2, 20), expected=(None, "last", "last", -1, 0))
-    async def append(self, key: str, count: int, expected: Any) -> object:
-        if expected == "last":
-            expected = self._last_events.get(key, -1)
-        last = await self.client.stream.append(self.topic, key, *map(str, range(count)), expected=expected)
-        self._last_events[key] = last
-        return await self._after_retention(last)
-
-    @operation(Role.DRAINS, 4, keeping=(0, 0, 0, 1, 3))
-    async def trim(self, keeping: int) -> object:
-        return await self._trim_all_but(keeping)
-
-    @operation(Role.READS, partition=PARTITIONS, offset=COUNT, wait=Maybe([0.01]))
-    async def read(self, partition: int, offset: int, **options: Any) -> object:
-        partition = await self._existing(partition)
-        page = await self.client.stream.read(self.topic, partition, offset, **options)
-        offsets = [record.offset async for record in self.client.stream.records(self.topic, partition=partition)]
-        return {"the page of read": page, "the offsets of all records": offsets}
-
-    @operation(Role.READS, 3, partition=PARTITIONS, time=moment)
-    async def seek(self, partition: int, time: int) -> object:
-        return await self.client.stream.resolve_offset(self.topic, await self._existing(partition), time)
-
-    @operation(Role.READS, key=KEYS, after=Maybe(COUNT))
-    async def events(self, key: str, **options: Any) -> object:
-        return await self.client.stream.events(self.topic, key, **options)
-
-    @operation(Role.READS, until=Maybe(moment), snapshots=Maybe(["positions"]))
-    async def replay(self, **options: Any) -> object:
-        def collect(positions: list[list[int]], record: Record) -> None:
-            positions.append([record.partition, record.offset])
-
-        # Partitions are merged by timestamp, and those of events come from the clock.
-        return sorted(await self.client.stream.replay(self.topic, collect, [], **options))
-
-    @operation(Role.CHANGES, 2, partition=PARTITIONS, offset=(-1, 0, 1, 2, 50), metadata=payload(100))
-    async def set_offset(self, partition: int, offset: int, metadata: str) -> object:
-        fields = {"topic": self.topic, "partition": await self._existing(partition), "data": expand(metadata)}
-        result = await self._run_by_name(self.group, kind=StreamOp.OFFSET, offset=offset, **fields)
-        return {"result": result, "offsets": await self.client.stream.offsets(self.group)}
-
-    @operation(Role.CHANGES, 2, member=MEMBERS)
-    async def heartbeat(self, member: str) -> object:
-        topics = [GroupTopic(topic=self.topic, partitions=await self.client.stream.partition_count(self.topic) or 1)]
-        result = await self._groups.do(
-            self.group, kind=GroupOp.BEAT, member=member, silent_ms=SESSION_MS, topics=topics
-        )
-        self._assignments[member] = list(result.parts)
-        return result
-
-    @operation(Role.CHANGES, 4, member=MEMBERS, offset=COUNT, row=KEYS, state=Maybe(VALUE), leaves=FLAG)
-    async def commit(self, member: str, offset: int, row: str, state: str = "", leaves: bool = False) -> object:
-        if member not in self._assignments:
-            await self.heartbeat(member)
-        rows = [GroupRow(name=row.encode(), value=expand(state) if state else None, news=True)]
-        fields: dict[str, Any] = {"topic": self.topic, "offset": offset, "about": state.encode(), "rows": rows}
-        parts = [
-            GroupPart(partition=part.partition, epoch=part.epoch, leaving=part.leaving, **fields)
-            for part in self._assignments[member]
-        ]
-        kind = GroupOp.LEAVE if leaves else GroupOp.COMMIT
-        return await self._groups.do(self.group, kind=kind, member=member, parts=parts)
-
-    @operation(Role.DRAINS, 0.5)
-    async def forget_group(self) -> None:
-        await self._groups.forget(self.group, GroupTopic(topic=self.topic, partitions=max(PARTITIONS) + 1))
-
-
-class CompactedTopics(TopicTable):
-    """A compacted topic. Each leader compacts at its own pace, so only each key's newest record is compared."""
-
-    name = "compacted"
-    sequences = 3
-
-    async def contents(self) -> dict[str, object]:
-        newest = {record.key: record for record in await self._read_all(0)}
-        return {"settings": await self.client.stream.list(self.prefix), "newest": newest}
-
-    @operation(Role.CHANGES, 0.2, compacted=(True, True, False))
-    async def create(self, compacted: bool) -> None:
-        await self.client.stream.create(self.topic, compacted=compacted)
-
-    @operation(Role.CHANGES, compacted=(True, True, False))
-    async def change(self, compacted: bool) -> None:
-        await self.client.stream.change(self.topic, compacted=compacted)
-
-    @operation(Role.FILLS, 8, keys=lambda dice: dice.choices("uvwxyz", k=dice.randint(1, 4)), value=VALUE, time=moment)
-    async def produce(self, keys: list[str], value: str, time: int) -> object:
-        return await replies_of(
-            self.client.stream.produce(self.topic, expand(value), key=key, time=time) for key in keys
-        )
-
-    @operation(Role.DRAINS, 3, key="uvwxyz", time=moment)
-    async def delete_key(self, **options: Any) -> object:
-        return await self.client.stream.produce(self.topic, None, **options)
-
-
-class Producers(TopicTable):
-    """Two idempotent producers with transactions, which write to two partitions."""
-
-    name = "producers"
-    sequences = 8
-    emptying = "trim_all"
-
-    def __init__(self, *arguments: Any) -> None:
-        super().__init__(*arguments)
-        self._producers: dict[str, StreamTransaction] = {}
-        self._next_sequences: Counter[tuple[str, int, int]] = Counter()  # by producer, epoch and partition
-
-    async def _identity(self, producer: str) -> dict[str, int]:
-        if producer not in self._producers:
-            await self.initialise(producer)
-        return {"producer": self._producers[producer].producer, "epoch": self._producers[producer].epoch}
-
-    async def remove(self) -> None:
-        for producer in self._producers:
-            await self.end_transaction(producer, commits=False)
-        await super().remove()
-
-    @operation(Role.CHANGES, 0.1)
-    async def create(self) -> None:
-        await self.client.stream.create(self.topic, partitions=2, exist_ok=self.number % 2 == 0)
-
-    @operation(Role.CHANGES, producer=MEMBERS, stays_behind=FLAG)
-    async def initialise(self, producer: str, stays_behind: bool = False) -> object:
-        """Begin a new epoch. A producer that `stays_behind` goes on with the old one, and must be fenced."""
-        self.retries.clear()
-        name = self.prefix + producer
-        shard = self.client.txn.shard_of(name.encode())
-        result = await self._run_by_name(name, kind=StreamOp.PRODUCER, partition=shard, offset=TRANSACTION_TIMEOUT_MS)
-        await self.client.stream._finisher.finish_transaction(result.transaction)
-        if not stays_behind or producer not in self._producers:
-            self._producers[producer] = result.transaction
-        return {"error": result.error, "producer_epoch": result.transaction.epoch}
-
-    @operation(
-        Role.FILLS,
-        10,
-        producer=MEMBERS,
-        partition=(0, 1),
-        count=(1, 2, 5),
-        time=moment,
-        is_transactional=(False, True),
-        gap=lambda dice: dice.choice([0] * 10 + [1]),
-    )
-    async def produce(
-        self, producer: str, partition: int, count: int, time: int, is_transactional: bool, gap: int
-    ) -> object:
-        identity = await self._identity(producer)
-        if is_transactional:
-            join = {"kind": StreamOp.JOIN, "topic": self.topic, "partition": partition}
-            if error := (await self._run_by_name(self.prefix + producer, **join, **identity)).error:
-                return error
-        counter = producer, identity["epoch"], partition
-        numbers = identity["producer"], identity["epoch"], self._next_sequences[counter] + gap
-        batch = pack([(1000 * time, None, b"%d" % time, ())] * count, producer=numbers, transactional=is_transactional)
-        result = await self.idempotent(partial(self._run_in_partition, partition, data=batch))
-        if result.error:
-            self.retries.pop()
+        aggregation: Any
+        if isinstance(size, int):
+            options["every"] = rest[0]
+            aggregation = stream.count_windows(self._topic, size, total, key=_window_key, **options)
+            run = results(aggregation, lambda window: [window.key, window.first_offset, window.value, window.over])
+            check = partial(self.check, "count_windows", self._in_one_session(run), self._topic, size, reducer)
         else:
-            self._next_sequences[counter] += gap + count
-        del self.retries[:-REMEMBERED_BATCHES]
-        return result
-
-    @operation(Role.CHANGES, 2, producer=MEMBERS, offset=COUNT)
-    async def add_offset(self, producer: str, offset: int) -> object:
-        identity = await self._identity(producer)
-        join = await self._run_by_name(self.prefix + producer, kind=StreamOp.JOIN, data=self.group.encode(), **identity)
-        fields = {"kind": StreamOp.OFFSET, "topic": self.topic, "offset": offset}
-        return join.error or await self._run_by_name(self.group, **fields, **identity)
-
-    @operation(Role.DRAINS, 4, producer=MEMBERS, commits=(True, False))
-    async def end_transaction(self, producer: str, commits: bool) -> object:
-        identity = await self._identity(producer)
-        result = await self._run_by_name(self.prefix + producer, kind=StreamOp.DECIDE, offset=int(commits), **identity)
-        await self.idempotent(lambda: self.client.stream._finisher.finish_transaction(result.transaction))
-        return result.error  # The sweep of open transactions may have added to the rest of the result.
-
-    @operation(Role.DRAINS, partition=(0, 1), offset=(1, 3, 1000))
-    async def trim(self, partition: int, offset: int) -> object:
-        result = await self._run_in_partition(partition, kind=StreamOp.TRIM, offset=offset)
-        return {"result": result, "deleted": await self._await_deletion(partition)}
-
-    @operation(Role.DRAINS, 2)
-    async def trim_all(self) -> object:
-        return await self._trim_all_but(0)
+            kind = getattr(window_kinds, size)(rest[0], **({"every": rest[1]} if rest[1:] else {}))
+            aggregation = stream.windows(self._topic, kind, total, key=_window_key, time=_time, lateness=99, **options)
+            run = results(aggregation, lambda window: [window.key, -(-window.start_ms // 1000), window.value])
+            options["time"] = EVENT_TIMES
+            check = partial(self.check, "windows", self._in_one_session(run), self._topic, shape, reducer)
+        await reply_of(check(**options))
+        if forgets:
+            await self.check("forget", aggregation.forget(), options["group"])
 
 
-TABLES = (Topics, CompactedTopics, Producers)
+async def _collect(iterate: Callable[..., AsyncIterable[Record]], topic: str, **options: Any) -> list[Record]:
+    return [record async for record in iterate(topic, **options)]
+
+
+def _keep_fields(state: list[object], record: Record) -> None:
+    """A snapshot can contain only plain data."""
+    state.append(to_plain(record))
+
+
+def _window_key(record: Record) -> str:
+    return f"{record.partition}/{record.key!r}"
+
+
+def _time(record: Record) -> int:
+    return EVENT_TIMES[record.offset % len(EVENT_TIMES)]
+
+
+def _offset_from_one(record: Record) -> int:
+    return record.offset + 1
+
+
+TABLES = (Topics, Groups, Producers)

@@ -27,11 +27,12 @@ from tenfold.chaos.selftest.sim.runtime.clock import WALL_START_MS, HostClock
 from tenfold.chaos.selftest.sim.runtime.transcript import Transcript
 from tenfold.chaos.selftest.sim.workloads.base import SimulatedWorkload, find_workload_class
 from tenfold.client.client import Client
-from tenfold.client.stream import events, producer, transactions
+from tenfold.client.stream import events, producer, transactions, window_worker, windowed
 from tenfold.cluster.limits import DEFAULT, KIB, Limits
 
 INTENSITY = 0.3
 """A seed has few sequences, because a search has many seeds. A short run has fewer still."""
+CLOCK_READERS = (events, producer, window_worker, windowed)
 
 
 def limits_for_sequences(drawn: Limits) -> Limits:
@@ -74,7 +75,7 @@ class SimulatedSequences(SimulatedWorkload):
         )
         self._patches = [
             Patch(transactions, "time", SimpleNamespace(time_ns=lambda: 0)),
-            *(Patch(module, "time", lambda: WALL_START_MS / 1000 + loop.now) for module in (events, producer)),
+            *(Patch(module, "time", lambda: WALL_START_MS / 1000 + loop.now) for module in CLOCK_READERS),
             # Simulated wall clocks otherwise start a day apart, and expiry would differ without any fault.
             Patch(HostClock, "wall_ms", lambda clock: WALL_START_MS + int(1000 * loop.now) + clock.wall_offset_ms),
         ]

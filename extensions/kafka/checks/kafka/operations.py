@@ -14,7 +14,7 @@ from kio.schema.errors import ErrorCode
 from tenfold.chaos.selftest.sequences.dice import FLAG, Maybe, expand, payload
 from tenfold.chaos.selftest.sequences.replies import Failed
 from tenfold.chaos.selftest.sequences.table import Role, operation
-from tenfold.chaos.selftest.services.stream.operations import COUNT, REMEMBERED_BATCHES, VALUE, TopicTable, moment
+from tenfold.chaos.selftest.services.stream.low_level import COUNT, REMEMBERED_BATCHES, VALUE, TopicTable, moment
 from tenfold.cluster.formats.record_batches import pack, split, unpack
 from tenfold.cluster.limits import MIB
 from tenfold.cluster.security.addresses import split_address
