@@ -8,5 +8,5 @@
 - `meter`, `figures`, `display`: what the clients experience now.
 - `journal`, `totals`, `lock_check`, `verdict`: the bounded history, and its verdict.
 
-See docs/internals/watch.md.
+See docs/internals/chaos.md.
 """

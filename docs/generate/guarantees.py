@@ -93,7 +93,7 @@ def blocks() -> Iterator[str]:
     )
     yield "## Other workloads"
     yield paragraph(
-        """`sqs`, `kafka`, `s3` and `jobs` also run the [probes](../guides/chaos.md#staged-failovers) of the service
+        """`sqs`, `kafka`, `s3` and `jobs` also run the [probes](../internals/chaos.md#staged-failovers) of the service
         that they use, and report those under the names above."""
     )
     listed = guarantees_of(HEADINGS_BY_WORKLOAD) | isolated

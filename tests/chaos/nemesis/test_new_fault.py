@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-MANUAL = Path(__file__).parents[3] / "docs/internals/nemesis.md"
+MANUAL = Path(__file__).parents[3] / "docs/internals/faults.md"
 WITH_MORE_FAULTS = """
 import os, runpy
 from tenfold.chaos.nemesis import faults
