@@ -2,7 +2,7 @@
 
 A *page* is a Markdown file below `docs`. Its *path* there is written without `.md`, such as `guides/faults`. Its *name*
 is what users type. Tutorials, guides and services are named without their folder, such as `faults`, and other pages by
-their path, such as `internals/raft`.
+their path, such as `internals/raft`. The changelog is a page too, although its file is beside `docs`.
 
 A *section* is a heading with the text up to the next heading of the same or a higher level. It is named by its page
 and the anchor that links use, such as `operations#standard-ports`.
@@ -20,6 +20,9 @@ from tenfold.cluster.service_names import respell
 
 DIRECTORY = Path(__file__).resolve().parents[1] / "docs"
 """In a checkout as in a wheel, `docs` is beside this package."""
+
+CHANGELOG_PATH = "../CHANGELOG"
+"""The path of the page `changelog`."""
 
 FOLDER_ORDER = ("", "tutorials", "guides", "services", "reference", "internals")
 """Pages for users come before pages about the code."""
@@ -73,6 +76,8 @@ def docs_command(page: str) -> str:
 def name_of_page(path: str) -> str:
     """Return the name of the page at `path`, such as `faults` for `guides/faults`."""
     folder, file_name = posixpath.split(path)
+    if file_name == posixpath.basename(CHANGELOG_PATH):
+        return "changelog"
     has_short_name = folder in SHORT_NAME_FOLDERS or path in SHORT_NAME_PAGES
     return file_name if has_short_name else path
 
@@ -99,7 +104,7 @@ def find_page(reference: str) -> Page:
 def search(phrase: str) -> list[Hit]:
     """Return the pages that contain `phrase`, whatever its case and line breaks, the most relevant first.
 
-    Pages with a short name come before the rest of the reference, and the internals come last. Within each group, a
+    Pages with a short name come before the rest of the reference, the internals and the changelog. Within each group, a
     page with the phrase in its title comes first, then one with it in another heading. The number of occurrences
     decides the rest.
     """
@@ -110,18 +115,19 @@ def search(phrase: str) -> list[Hit]:
             continue
         heading = _best_heading(page, phrase)
         section = page.name if heading.level == 1 else f"{page.name}#{heading.anchor}"
-        folder_rank = FOLDER_ORDER.index(posixpath.dirname(page.name))
-        rank = (folder_rank, -bool(_count(phrase, page.title)), -bool(_count(phrase, heading.title)), -count)
+        group = (page.path == CHANGELOG_PATH, FOLDER_ORDER.index(posixpath.dirname(page.name)))
+        rank = (group, -bool(_count(phrase, page.title)), -bool(_count(phrase, heading.title)), -count)
         ranked.append((rank, Hit(page.name, page.title, section, count)))
     return [hit for _, hit in sorted(ranked)]
 
 
 def _page_paths() -> list[str]:
-    return [
+    in_docs = [
         posixpath.join(folder, file.stem)
         for folder in FOLDER_ORDER
         for file in sorted((DIRECTORY / folder).glob("*.md"))
     ]
+    return [*in_docs, CHANGELOG_PATH]
 
 
 def _read_page(path: str) -> Page:

@@ -10,7 +10,7 @@ from rich.console import Console, ConsoleOptions, RenderResult
 from rich.markdown import Markdown, TableElement
 from rich.table import Table
 
-from tenfold.cluster.manual import Page, name_of_page
+from tenfold.cluster.manual import CHANGELOG_PATH, Page, name_of_page
 
 COLUMNS_MAX = 140
 """Longer lines are hard to read, and the manual's widest tables fit."""
@@ -48,10 +48,10 @@ def _name_of_target(page: Page, target: str) -> str:
     own_name = page.name.partition("#")[0]
     if target.startswith("#"):
         return own_name + target
-    path = posixpath.normpath(posixpath.join(posixpath.dirname(page.path), target))
-    if path.startswith("../"):
-        return f"{path.removeprefix('../')} in the source"
+    path = posixpath.normpath(posixpath.join(posixpath.dirname(page.path), target)).removeprefix("../docs/")
     file, separator, anchor = path.partition("#")
+    if file.startswith("../") and file != f"{CHANGELOG_PATH}.md":
+        return f"{path.removeprefix('../')} in the source"
     return name_of_page(file.removesuffix(".md")) + separator + anchor
 
 

@@ -60,6 +60,7 @@ assert any(line.startswith("tantivy") and "extra" not in line for line in metada
 """
     run(["python", "-c", program], tmp_path, installed)
     assert run(["tenfold", "docs", "internals/raft"], tmp_path, installed) == tree.read("docs/internals/raft.md")
+    assert run(["tenfold", "docs", "changelog"], tmp_path, installed) == tree.read("CHANGELOG.md")
     assert "locks" in run(["tenfold", "docs", "--search", "fencing token"], tmp_path, installed)
 
 

@@ -1,7 +1,9 @@
 """Whatever refers a user to the manual does so with `tenfold docs`, and names a page that exists."""
 
 import ast
+import posixpath
 import re
+import tomllib
 
 import pytest
 
@@ -29,7 +31,14 @@ def visible_strings(module):
 
 def test_every_page_is_listed():
     pages = {name for name in tree.markdown_files() if name.startswith("docs/")}
-    assert {f"docs/{page.path}.md" for page in manual.all_pages()} == pages
+    assert {f"docs/{page.path}.md" for page in manual.all_pages()} == pages | {"docs/../CHANGELOG.md"}
+
+
+def test_the_wheel_has_the_changelog_where_the_manual_reads_it():
+    wheel = tomllib.loads(tree.read("pyproject.toml"))["tool"]["hatch"]["build"]["targets"]["wheel"]
+    page = manual.find_page("changelog")
+    assert page.markdown == tree.read("CHANGELOG.md")
+    assert wheel["force-include"]["CHANGELOG.md"] == posixpath.normpath(f"{wheel['sources']['docs']}/{page.path}.md")
 
 
 def test_no_two_pages_share_a_name():

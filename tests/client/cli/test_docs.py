@@ -35,11 +35,12 @@ Retry it. Retry it later.
 LOG = "# Retry log\n\n## Entries\n\n[Up](../services/queues.md), [here](#entries), [code](../../node/log.py).\n"
 PAGES = {
     "services/queues": QUEUES,
-    "guides/retries": "# Retry\n",
+    "guides/retries": "# Retry\n\n[News](../../CHANGELOG.md#020).\n",
     "services/blobs": "# Blobs\n\n## When to retry\n",
     "services/keys": "# Keys\n\nRetry.\n",
     "internals/queues": "# The queue engine\n",
     "internals/log": LOG,
+    "../CHANGELOG": "# Changelog\n\n## 0.2.0\n\nRetry, retry. [Steps](docs/guides/retries.md), [code](node/log.py).\n",
 }
 
 
@@ -60,8 +61,8 @@ def docs(capsys):
 
 def test_the_list_has_users_pages_first(docs):
     listed = json.loads(docs("--json")[1])
-    names = ["retries", "blobs", "keys", "queues", "internals/log", "internals/queues"]
-    assert [entry["page"] for entry in listed] == names and listed[-1]["title"] == "The queue engine"
+    names = ["retries", "blobs", "keys", "queues", "internals/log", "internals/queues", "changelog"]
+    assert [entry["page"] for entry in listed] == names and listed[-2]["title"] == "The queue engine"
     assert "The queue engine" in docs()[1]
 
 
@@ -73,6 +74,8 @@ def test_the_list_has_users_pages_first(docs):
         ("docs/services/queues.md", "services/queues"),
         ("internals/queues",) * 2,
         ("log.md", "internals/log"),
+        ("changelog", "../CHANGELOG"),
+        ("CHANGELOG.md", "../CHANGELOG"),
     ],
 )
 def test_a_pipe_gets_the_markdown_of_a_page(docs, typed, name):
@@ -107,9 +110,9 @@ def test_a_wrong_argument_is_a_usage_error(docs, tmp_path, arguments, message):
     assert (code, output) == (64, "") and message in errors
 
 
-def test_a_search_ranks_titles_before_headings_before_counts_and_internals_last(docs):
+def test_a_search_ranks_titles_before_headings_before_counts_and_internals_and_the_changelog_last(docs):
     hits = json.loads(docs("--search", "RETRY", "--json")[1])
-    sections = ["retries", "blobs#when-to-retry", "queues#redrive-again", "keys", "internals/log"]
+    sections = ["retries", "blobs#when-to-retry", "queues#redrive-again", "keys", "internals/log", "changelog#020"]
     assert [hit["section"] for hit in hits] == sections
     assert hits[2] == {"page": "queues", "title": "Queues", "section": "queues#redrive-again", "matches": 2}
     assert all(docs(section)[0] == 0 for section in sections)
@@ -136,6 +139,8 @@ def test_a_link_shows_the_name_of_its_page():
     text = formatted("log#entries", 99)
     assert "Up (queues), here (internals/log#entries), code (node/log.py in the source)." in text
     assert "the log (internals/log#entries)" in formatted("queues", 99)
+    assert "Steps (retries), code (node/log.py in the source)." in formatted("changelog", 99)
+    assert "News (changelog#020)" in formatted("retries", 99)
 
 
 def test_a_narrow_table_loses_no_text():

@@ -20,7 +20,7 @@ def test_the_image_exposes_every_port():
 def test_the_context_of_the_image_has_every_folder_of_the_package():
     folders = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["tool"]["hatch"]["build"]["targets"]["wheel"]
     admitted = re.findall(r"^!(.*)", (REPOSITORY / "deploy/Dockerfile.dockerignore").read_text(), re.MULTILINE)
-    assert set(folders["sources"]) <= set(admitted)
+    assert {*folders["sources"], *folders["force-include"]} <= set(admitted)
 
 
 def test_the_kubernetes_service_has_every_port():
