@@ -45,3 +45,31 @@ def test_noise_alone_is_rarely_apart_in_three_runs(deviation):
     pairs = list(zip(draws[::2], draws[1::2], strict=True))
     disjoint = sum(a.spread[1] < b.spread[0] or b.spread[1] < a.spread[0] for a, b in pairs)
     assert disjoint > 70 and sum(compare(a, b, SCALES["max_unavailable_ms"]).is_apart for a, b in pairs) <= 25
+
+
+STEADY_MS = [1000, 1010, 1020, 1030, 1040, 1050, 1060, 1070, 1080]
+
+
+def test_one_disturbed_run_of_ten_does_not_hide_a_difference():
+    baseline, other = [*STEADY_MS, 2500], [*(1000 + ms for ms in STEADY_MS), 2100]
+    scale = SCALES["max_unavailable_ms"]
+    assert compare(Estimate.of(baseline), Estimate.of(other), scale).text == "within noise"
+    assert compare(Estimate.of_median(baseline), Estimate.of_median(other), scale).text == "worse"
+
+
+@pytest.mark.parametrize(("runs", "disturbed"), [(10, 2), (8, 1), (6, 1)])
+def test_more_disturbed_runs_than_the_interval_leaves_out_are_noise(runs, disturbed):
+    baseline, other = [*STEADY_MS[: runs - disturbed], *[2500] * disturbed], [2000 + run for run in range(runs)]
+    comparison = compare(Estimate.of_median(baseline), Estimate.of_median(other), SCALES["max_unavailable_ms"])
+    assert comparison.text == "within noise"
+
+
+@pytest.mark.parametrize("slow_share", [0, 0.5], ids=["one kind of run", "half of the runs split the vote"])
+def test_noise_alone_is_rarely_apart_in_ten_runs(slow_share):
+    rng = random.Random(1)
+
+    def draw():
+        runs_ms = [(2000 if rng.random() < slow_share else 1000) * rng.lognormvariate(0, 0.2) for _ in range(10)]
+        return Estimate.of_median(runs_ms)
+
+    assert sum(compare(draw(), draw(), SCALES["max_unavailable_ms"]).is_apart for _ in range(1000)) <= 5
