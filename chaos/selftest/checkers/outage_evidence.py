@@ -10,7 +10,7 @@ Such a period is an *obstacle*. It rests on the recorded faults, voters and lead
 * The clients are cut off while a fault keeps them from a leader that can lead, or from all voters. A partition
   `with_clients` cuts off only those of its zones.
 * A shard is slow while a fault delays its leader, or so many voters that the others are no majority.
-* The host is overloaded while a node mostly waits for a CPU, or the experiment's process or the host's disk is late.
+* The host is overloaded while such nodes mostly wait for a CPU, or the experiment's process or the host's disk is late.
 """
 
 from bisect import bisect_right
@@ -123,20 +123,33 @@ class OutageEvidence:
 
         A request without a shard may have needed any data shard.
         """
-        obstacles = [
-            Obstacle(OutageCause.OVERLOAD, interval, {node: SHORT_OF_CPU} if node else {})
-            for interval, node in self._overloads
-            if overlap_ns(interval, wait)
-        ]
+        overloads = [(interval, node) for interval, node in self._overloads if overlap_ns(interval, wait)]
+        starved = {node for _, node in overloads}
+        failed = {node for one in self._stretches if overlap_ns(one.interval, wait) for node in one.failures}
+        obstacles = [Obstacle(OutageCause.OVERLOAD, interval, {}) for interval, node in overloads if not node]
         for needed in self._voters.keys() - {META_SHARD} if shard is None else self._voters.keys() & {shard}:
             if needed not in self._obstacles:
                 self._obstacles[needed] = self._find_obstacles(needed)
+            slow = self._holding_up(needed, wait, starved, failed)
             obstacles += [
+                *(
+                    Obstacle(OutageCause.OVERLOAD, time, {node: SHORT_OF_CPU})
+                    for time, node in overloads
+                    if node in slow
+                ),
                 *self._obstacles[needed],
                 *self._find_delays(needed, wait),
                 *self._find_cuts(needed, cut_zone),
             ]
         return [obstacle for obstacle in obstacles if overlap_ns(obstacle.interval, wait)]
+
+    def _holding_up(self, shard: int, wait: Interval, slow: set[str], failed: set[str]) -> set[str]:
+        """Return the `slow` nodes that a shard waits for: its leader, or all its voters if the rest are no majority."""
+        voter_sets = self._voters_at(shard, wait.start_ns)
+        voters = {voter for voters in voter_sets for voter in voters}
+        if not is_majority(voters - slow - failed, voter_sets):
+            return slow & voters
+        return slow & {leadership.node for leadership, _, term in self._terms(shard) if overlap_ns(term, wait)}
 
     def _find_cuts(self, shard: int, zone: str) -> Iterator[Obstacle]:
         for cut in self._zone_cuts:
@@ -150,13 +163,10 @@ class OutageEvidence:
         for stretch in self._stretches:
             if not stretch.delays or not overlap_ns(stretch.interval, wait):
                 continue
-            voter_sets = self._voters_at(shard, stretch.interval.start_ns)
-            voters = {voter for voters in voter_sets for voter in voters}
-            slow = {node for fault in stretch.delays for node in fault.target.split(", ")}
-            if is_majority(voters - slow - stretch.failures.keys(), voter_sets):
-                slow &= {leadership.node for leadership, _, term in self._terms(shard) if overlap_ns(term, wait)}
+            delayed = {node for fault in stretch.delays for node in fault.target.split(", ")}
+            slow = self._holding_up(shard, wait, delayed, set(stretch.failures))
             for fault in stretch.delays:
-                if nodes := slow & voters & {*fault.target.split(", ")}:
+                if nodes := slow & {*fault.target.split(", ")}:
                     is_disk = fault.kind == SlowDisk.name
                     start_ns = max(fault.start_ns, wait.start_ns)
                     length_ns = round(DELAYS_ALLOWED * (fault.delay_ms or UNRECORDED_DELAY_MS) * 1e6)
