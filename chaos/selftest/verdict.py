@@ -34,7 +34,7 @@ from tenfold.chaos.selftest.checkers.losses import explain_loss
 from tenfold.chaos.selftest.checkers.node_exceptions import NODES_CLEAN
 from tenfold.chaos.selftest.checkers.occasions import with_advice_on_timeline, with_advice_on_victims
 from tenfold.chaos.selftest.checkers.outage_causes import explain_outages
-from tenfold.chaos.selftest.checkers.outages import LONG_OUTAGE_MS, find_outages
+from tenfold.chaos.selftest.checkers.outages import LONG_OUTAGE_MS, find_outages, measure_silences
 from tenfold.chaos.selftest.checkers.overload import measure_overload
 from tenfold.chaos.selftest.checkers.result import (
     CheckResult,
@@ -52,7 +52,7 @@ from tenfold.chaos.selftest.checkers.timeline import (
     find_timed_faults,
     timeline_start_ns,
 )
-from tenfold.chaos.selftest.checkers.zones import measure_zones
+from tenfold.chaos.selftest.checkers.zones import measure_zones, node_zones
 from tenfold.chaos.selftest.history import ABORTED_BY_CALLER, FAILED_FAST, Header, History, HistoryError, Operation
 from tenfold.chaos.selftest.overlaps import withdraw_overlapping
 from tenfold.chaos.selftest.scenarios.findings import add_scenario_findings
@@ -117,11 +117,12 @@ def check_history(history: History, path: Path) -> CheckResult:
     zero_s = timeline_start_ns(history) / 1e9
     with counting_from(zero_s):
         check = _with_outages(_blame_workloads(_check_whole_run(history, path)), history)
+    lock_waits = getattr(check.workloads.get(LOCK_WORKLOAD), "lock_waits", ())
     return replace(
         check,
         zero_s=zero_s,
         settings=describe_settings(history.header),
-        zones=measure_zones(history, getattr(check.workloads.get(LOCK_WORKLOAD), "lock_waits", ())),
+        zones=measure_zones(history, measure_silences(history) if node_zones(history) else {}, lock_waits),
         faults=find_reported_faults(history),
         is_of_program=bool(history.program),
         overloaded_share=measure_overload(history),

@@ -17,6 +17,7 @@ from tenfold.chaos.selftest.checkers.confidence import was_abandoned
 from tenfold.chaos.selftest.checkers.delivery import RECEIVE, RECEIVE_DEAD_LETTERS
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_fault_periods, find_reported_faults
 from tenfold.chaos.selftest.checkers.result import SERVICE_ERRORS, counts_as_failed
+from tenfold.chaos.selftest.checkers.zones import ZONE_WRITE
 from tenfold.chaos.selftest.history import ABORTED_BY_CALLER, NEVER_NS, PROCESSES_PER_WORKER, History, Operation
 from tenfold.cluster.errors import Code
 from tenfold.cluster.grouping import group_by_key
@@ -77,13 +78,11 @@ def _test_for_worker_faults(history: History) -> Callable[[Operation], bool]:
     """Return whether a request met a fault of its own process. Each workload numbers its workers separately."""
     faults_by_worker = group_by_key((fault.worker, fault) for fault in find_fault_periods(history))
     return lambda request: any(
-        _meets(request, fault) and fault.workload in ("", request.workload)
+        fault.start_ns < request.done_ns
+        and request.invoked_ns < fault.end_ns
+        and fault.workload in ("", request.workload)
         for fault in faults_by_worker.get(request.process // PROCESSES_PER_WORKER, ())
     )
-
-
-def _meets(request: Operation, fault: FaultPeriod) -> bool:
-    return fault.start_ns < request.done_ns and request.invoked_ns < fault.end_ns
 
 
 def waits_on_purpose(request: Operation) -> bool:
@@ -102,16 +101,31 @@ def was_dropped(request: Operation) -> bool:
 
 def measure_silences(history: History) -> dict[str, list[Silence]]:
     """Return the silences that all clients saw under "", and under its name those of each zone while it was cut off."""
-    was_hit = _test_for_worker_faults(history)
     cuts = [fault for fault in find_reported_faults(history) if fault.client_zones]
-    requests: dict[str, list[TimedRequest]] = {"": list(_canary_requests(history))}
-    for part, operation in _measured_operations(history):
-        request = _time(part, operation, is_delayed=was_hit(operation))
-        if any(operation.zone in cut.client_zones and _meets(operation, cut) for cut in cuts):
-            requests.setdefault(operation.zone or "", []).append(request)
+    requests: dict[str, list[TimedRequest]] = {"": []}
+    for zone, request in _timed_requests(history):
+        if any(
+            zone in cut.client_zones and cut.start_ns < request.done_ns and request.sent_ns < cut.end_ns for cut in cuts
+        ):
+            requests.setdefault(zone or "", []).append(request)
             request = request._replace(is_waiting=False)
         requests[""].append(request)
     return {zone: find_silences(of_zone) for zone, of_zone in requests.items()}
+
+
+def _timed_requests(history: History) -> Iterator[tuple[str | None, TimedRequest]]:
+    """Yield the requests of the workloads, the canary and the zone writers, each with the zone of its client.
+
+    A canary's request of another protocol is tied to one node, so its wait shows nothing about the shard.
+    """
+    for event in history.cluster_events:
+        was_cancelled = (event.f, event.type, event.error) == (ZONE_WRITE, "info", None)
+        if event.f in (CANARY, ZONE_WRITE) and event.shard is not None and not was_cancelled:
+            sent_ns = event.occurred_ns or 0
+            yield event.zone, TimedRequest(event.shard, sent_ns, event.time, event.type == "ok", not event.protocol)
+    was_hit = _test_for_worker_faults(history)
+    for part, operation in _measured_operations(history):
+        yield operation.zone, _time(part, operation, is_delayed=was_hit(operation))
 
 
 def _measured_operations(history: History) -> Iterator[tuple[Part, Operation]]:
@@ -135,13 +149,6 @@ def _time(part: Part, request: Operation, *, is_delayed: bool) -> TimedRequest:
         return TimedRequest(part, request.invoked_ns, request.done_ns, is_answered, is_waiting=False)
     sent_ns = request.done_ns if waits_on_purpose(request) else request.invoked_ns
     return TimedRequest(part, sent_ns, request.done_ns, is_answered)
-
-
-def _canary_requests(history: History) -> Iterator[TimedRequest]:
-    """A request of another protocol is tied to one node, so its wait shows nothing about the shard."""
-    for event in history.cluster_events:
-        if event.f == CANARY and event.shard is not None:
-            yield TimedRequest(event.shard, event.occurred_ns or 0, event.time, event.type == "ok", not event.protocol)
 
 
 def find_outages(history: History) -> list[FaultOutage]:

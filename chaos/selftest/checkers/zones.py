@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from tenfold.chaos.base.outage_meter import Silence
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_fault_periods
 from tenfold.chaos.selftest.checkers.leaders import Interval
@@ -31,6 +32,9 @@ LATENCY_SHARE_MIN = 0.1
 """A zone whose leaders acknowledged fewer writes gets no latency, because it led only in passing."""
 SAME_TIME_NS = 1_000_000_000
 """A holder whose fault began this long before the loss of its zone, or during it, was lost with the zone."""
+
+Silences = Mapping[str, Sequence[Silence]]
+"""The result of `outages.measure_silences`."""
 
 
 class LossKind(StrEnum):
@@ -80,7 +84,7 @@ class DuringLoss(Writes, frozen=True, kw_only=True):
     lost_zone: str
     loss: LossKind
     longest_wait_ms: float
-    """The longest time for which a writer's shard acknowledged none of its writes."""
+    """The longest time for which a shard answered no client, or none of this zone if they were cut off."""
 
 
 class HolderLoss(msgspec.Struct, frozen=True):
@@ -165,16 +169,16 @@ def writes_by_zone(history: History, losses: Sequence[Loss]) -> dict[str, list[E
     return dict(sorted(group_by_key((write.zone or "", write) for write in writes).items()))
 
 
-def measure_zones(history: History, lock_waits: Sequence[LockWait] = ()) -> dict[str, ZoneFigures]:
+def measure_zones(history: History, silences: Silences, lock_waits: Sequence[LockWait] = ()) -> dict[str, ZoneFigures]:
     """Return the figures of each zone that had a writer, by name."""
     if not node_zones(history):
         return {}
-    meter = _ZoneMeter(history, lock_waits)
+    meter = _ZoneMeter(history, silences, lock_waits)
     return {zone: meter.measure(zone) for zone in meter.writes}
 
 
 class _ZoneMeter:
-    def __init__(self, history: History, lock_waits: Sequence[LockWait]) -> None:
+    def __init__(self, history: History, silences: Silences, lock_waits: Sequence[LockWait]) -> None:
         self._zones = node_zones(history)
         self._topology = msgspec.convert(history.header.options.get("topology", {}), Topology)
         self._lock_waits = lock_waits
@@ -182,6 +186,7 @@ class _ZoneMeter:
         losses = find_losses(history)
         self._losses = group_by_key(((loss.zone, loss.kind), loss) for loss in losses)
         self._faults = [period for period in find_fault_periods(history) if period.step.effects]
+        self._silences = silences
         self.writes = writes_by_zone(history, losses)
 
     def measure(self, zone: str) -> ZoneFigures:
@@ -200,9 +205,7 @@ class _ZoneMeter:
             },
             write_ms=write_ms,
             minimum_ms=minimum_ms,
-            losses=[
-                self._during(losses, writes) for key, losses in self._losses.items() if key != (zone, LossKind.DEAD)
-            ],
+            losses=[self._during(losses, zone) for key, losses in self._losses.items() if key != (zone, LossKind.DEAD)],
             lock_holders=list(self._holder_losses(zone)),
         )
 
@@ -219,23 +222,24 @@ class _ZoneMeter:
             if fault.start_ns <= write.time and _sent_ns(write) <= max(fault.end_ns, fault.recovered_ns)
         ]
 
-    def _during(self, losses: Sequence[Loss], writes: Sequence[Event]) -> DuringLoss:
-        zone = losses[0].zone
-        within = [write for write in writes if any(loss.contains(write) for loss in losses)]
+    def _during(self, losses: Sequence[Loss], client_zone: str) -> DuringLoss:
+        zone, kind = losses[0].zone, losses[0].kind
+        within = [write for write in self.writes[client_zone] if any(loss.contains(write) for loss in losses)]
         # The minimum knows only of this zone, so a write that also met a fault elsewhere gives no latency.
         alone = [
             write
             for write in within
             if all(self._zones.get(fault.target) == zone for fault in self._faults_during(write))
         ]
+        silences = self._silences.get(zone if (zone, kind) == (client_zone, LossKind.CUT_OFF) else "", ())
         waits_ns = (
-            wait.end_ns - wait.start_ns for wait in _find_waits(writes) if any(loss.overlaps(*wait) for loss in losses)
+            one.length_ns for one in silences if any(loss.overlaps(one.start_ns, one.end_ns) for loss in losses)
         )
         return DuringLoss(
             **_count(within),
             latencies=self._latencies(alone, zone),
             lost_zone=zone,
-            loss=losses[0].kind,
+            loss=kind,
             longest_wait_ms=round(max(waits_ns, default=0) / 1e6, 1),
         )
 
@@ -288,14 +292,3 @@ def _count(writes: Sequence[Event]) -> dict[str, int]:
         "failed": sum(write.type == "fail" for write in writes),
         "unknown": sum(write.type == "info" and write.error is not None for write in writes),
     }
-
-
-def _find_waits(writes: Iterable[Event]) -> Iterator[Interval]:
-    """Yield the times from a write until its shard acknowledged it or a later one, or the writer's last write ended."""
-    for of_shard in group_by_key((write.shard, write) for write in writes).values():
-        since_ns = None
-        for write in of_shard:
-            since_ns = _sent_ns(write) if since_ns is None else since_ns
-            if write.type == "ok" or write is of_shard[-1]:
-                yield Interval(since_ns, write.time)
-                since_ns = None

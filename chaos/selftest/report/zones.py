@@ -37,7 +37,7 @@ WRITES_NOTE = (
 )
 LOSSES_TITLE = "The loss of each zone"
 LOSSES_NOTE = (
-    "A wait is the longest time in which a client's shard acknowledged none of its writes. The lock's holder was lost "
+    "A wait is the longest time in which a shard had requests and answered none. The lock's holder was lost "
     "with the zone, and a client in another zone waited for it."
 )
 LOSS_COLUMNS = ("loss", "other zones waited", "their writes", "its own writes", "its locks passed on", "late write")

@@ -6,6 +6,7 @@ from contextlib import suppress
 
 import msgspec
 
+from tenfold.chaos.selftest.checkers.outages import measure_silences
 from tenfold.chaos.selftest.checkers.zones import ZoneFigures, measure_zones
 from tenfold.chaos.selftest.history import History, Recorder, make_header, parse_history
 from tenfold.chaos.selftest.recovery.zone_writers import ZoneWriters
@@ -54,4 +55,5 @@ class SimulatedZoneWriters:
     def measure(self, faults: History) -> dict[str, ZoneFigures]:
         """Return the figures by zone. `faults` is the history of a workload, which has the steps of the timeline."""
         writes = parse_history(self._file.getvalue().split(b"\n"))
-        return measure_zones(msgspec.structs.replace(writes, faults=faults.faults, end_ns=faults.end_ns))
+        history = msgspec.structs.replace(writes, faults=faults.faults, end_ns=faults.end_ns)
+        return measure_zones(history, measure_silences(history))

@@ -149,8 +149,8 @@ def _count_expiries(findings: Findings) -> tuple[int, str]:
     text = f"ended ({shared:,} shared)"
     if delay := DelayQuantiles.from_samples(findings.expiry_delays_ms):
         text += f", a median of {delay.p50:.0f} ms and at most {delay.max:.0f} ms after the TTL"
-        if leaderless_ms := round(findings.expiry_delays[-1].leaderless_ms):
-            text += f"; the slowest one's shard had no leader for up to {leaderless_ms} ms"
+        if round(findings.expiry_delays[-1].leaderless_ms):
+            text += "; the slowest one's shard had lost its leader"
     return _tally(len(findings.expiries), "abandoned lease", text)
 
 

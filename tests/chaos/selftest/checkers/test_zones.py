@@ -8,6 +8,7 @@ from tenfold.chaos.base.outage import headline_outages
 from tenfold.chaos.base.report.page import render
 from tenfold.chaos.base.report.terminal import render_text
 from tenfold.chaos.selftest.checkers.outage_causes import explain_outages
+from tenfold.chaos.selftest.checkers.outages import measure_silences
 from tenfold.chaos.selftest.checkers.timeline import LockWait, WaitOutcome
 from tenfold.chaos.selftest.checkers.zones import ZONE_WRITE, measure_zones
 from tenfold.chaos.selftest.history import CLUSTER, NEMESIS, Recorder, make_header, parse_history
@@ -58,13 +59,17 @@ def cut_a(start_s, end_s):
     return fault("partition-zone", "join", ["n1", "n4"], start_s, end_s, links=links, client_zones=["a"])
 
 
+def zones_of(history, lock_waits=()):
+    return measure_zones(history, measure_silences(history), lock_waits)
+
+
 def calm():
     return [*writes("a", 1, 3, "n1"), *writes("b", 1, 6, "n1"), *writes("<c>", 1, 35, "n1")]
 
 
 def test_a_dead_zone_raises_the_minimum_and_has_no_clients():
     during = [*writes("a", 7, 72, "n2"), *writes("<c>", 5.1, 1500, "n2", count=1), *writes("<c>", 7, 143, "n2")]
-    zones = measure_zones(history_of(calm(), fault("kill", "restart", ["n1", "n4"], 5, 10), during))
+    zones = zones_of(history_of(calm(), fault("kill", "restart", ["n1", "n4"], 5, 10), during))
     assert [(zone.write_ms, zone.minimum_ms) for zone in zones.values()] == [(35, 32), (3, 2), (6, 4)]
     (loss,) = zones["<c>"].losses
     assert (loss.lost_zone, loss.loss, loss.acknowledged, loss.longest_wait_ms) == ("a", "dead", 4, 1500)
@@ -72,9 +77,21 @@ def test_a_dead_zone_raises_the_minimum_and_has_no_clients():
     assert (zones["a"].acknowledged, zones["a"].losses) == (3, [])
 
 
+def test_the_wait_of_the_other_zones_is_the_outage_and_not_one_slow_write():
+    waits = [
+        *writes("b", 5.1, 900, "n2", count=1),
+        *writes("<c>", 5.2, 3000, "n2", count=1),
+        *writes("b", 6.3, 5, "n2", count=8),
+    ]
+    history = history_of(calm(), fault("kill", "restart", ["n1", "n4"], 5, 10), waits)
+    (outage,) = explain_outages(history)
+    zones = zones_of(history)
+    assert {zones[name].losses[0].longest_wait_ms for name in ("b", "<c>")} == {1000 * outage.duration_s} == {900}
+
+
 def test_a_zone_is_lost_only_while_all_its_nodes_are():
     kills = [*fault("kill", "restart", ["n1"], 5, 7), *fault("kill", "restart", ["n4"], 8, 10)]
-    zones = measure_zones(history_of(calm(), kills, writes("b", 5.5, 70, "n2")))
+    zones = zones_of(history_of(calm(), kills, writes("b", 5.5, 70, "n2")))
     assert not zones["b"].losses and zones["b"].write_ms == 6
 
 
@@ -82,7 +99,7 @@ def test_the_reports_show_a_zone_that_was_cut_off():
     own = [*writes("a", 5.1, 4000, None, 1, "fail"), *writes("a", 9.5, 600, "n2", count=1)]  # The last follows the cut.
     history = history_of(calm(), cut_a(5, 10), own, writes("b", 7, 74, "n2"))
     wait = LockWait(None, "partition-holder", 5.02, "holder-3", "x", 1, 2000, WaitOutcome.PASSED_ON, 3400, zone="a")
-    zones = measure_zones(history, [msgspec.structs.replace(wait, late_write_refused=True)])
+    zones = zones_of(history, [msgspec.structs.replace(wait, late_write_refused=True)])
     assert zones["a"].losses[0].longest_wait_ms == 5000
     page = render(zones_section(zones))
     assert "<c>" not in page and "a to b 2 ms" in page and "74 ms (70)" in page and ">fails<" in page

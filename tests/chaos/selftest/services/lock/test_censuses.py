@@ -86,7 +86,7 @@ def test_a_violation_is_dated_by_the_census_that_showed_it():
 @pytest.mark.parametrize(
     ("before", "after", "reason"),
     [
-        ("2100 leads n2 5 n1 650; heard n2", "", "; the slowest one's shard had no leader for up to 1450 ms"),
+        ("2100 leads n2 5 n1 650; heard n2", "", "; the slowest one's shard had lost its leader"),
         ("", "4100 leads n2 5 n1 3000; heard n2", ""),
     ],
     ids=["during the lease", "afterwards"],
