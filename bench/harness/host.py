@@ -11,6 +11,7 @@ from tenfold.client.cli.output import note
 
 BUSY_SHARE = 0.25
 """A host is busy if other programs take this share of the CPU time that the benchmark may use."""
+BUSY_REASON = "the host was busy"
 WINDOW_S = 0.1
 WINDOWS_MAX = 5
 """A shorter burst, such as the exit of the benchmark's own nodes, does not count."""

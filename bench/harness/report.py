@@ -6,7 +6,7 @@ import os
 import platform
 import shutil
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from importlib.metadata import version
 from pathlib import Path
@@ -20,9 +20,9 @@ from tenfold.bench.harness.data_disk import describe_data_in_memory, name_file_s
 from tenfold.bench.harness.folders import POINTS_CSV, create_run_folder, write_points
 from tenfold.bench.harness.points import POINT_INDEX, PointIndex, every_field, list_points
 from tenfold.bench.harness.points import Document as Document
-from tenfold.bench.harness.targets import Target, describe_missed, render_targets
+from tenfold.bench.harness.targets import Target, describe_missed, render_targets, skip_timed
 from tenfold.chaos.base.report.document import Document as ReportDocument
-from tenfold.chaos.base.report.markup import Block, Detail
+from tenfold.chaos.base.report.markup import Block, Detail, capitalize
 from tenfold.chaos.base.report.terminal import render_text
 from tenfold.client.cli.output import Exit, Output, fail, note
 from tenfold.cluster.cgroups import usable_cores, usable_memory
@@ -72,6 +72,13 @@ class Report:
         `other_programs_before` is what `host.check_host` returned before the run.
         """
         other_programs = 0.0 if self.is_virtual_time else max(other_programs_before, host.measure_other_programs())
+        report = self
+        if self.targets and other_programs >= host.BUSY_SHARE:
+            report = replace(self, targets=skip_timed(self.targets, host.BUSY_REASON))
+        report._publish(output, directory, other_programs)
+
+    def _publish(self, output: Output, directory: Path, other_programs: float) -> None:
+        missed = describe_missed(self.targets or ())
         memory_warning = "" if self.is_virtual_time else describe_data_in_memory()
         host_warning = f"{host.describe_busy_host(other_programs)} {memory_warning}".strip()
         directory.mkdir(parents=True, exist_ok=True)
@@ -85,7 +92,7 @@ class Report:
         paths = [json_path, text_path]
         summary = self.to_text(Detail.SCREEN, host_warning)
         if isinstance(self.content, ReportDocument):
-            self.content.with_warning(host_warning).write_page(page_path)
+            self.content.with_warning(f"{host_warning} {capitalize(missed)}".strip()).write_page(page_path)
             paths.append(page_path)
             summary += f"\n\nOpen {page_path} for the charts."
         paths += [directory / name for name, draw in self.plots.items() if draw(directory / name)]
@@ -97,7 +104,7 @@ class Report:
         output.report(document, summary)
         if host_warning and output.json_wanted:
             note(host_warning)
-        if failure := self.failure or describe_missed(self.targets or ()):
+        if failure := self.failure or missed:
             fail(Exit.FAILED, failure)
 
     def to_text(self, detail: Detail, host_warning: str = "") -> str:

@@ -21,11 +21,13 @@ class Target:
     rounds: list[Figures] = field(default_factory=list)
     """The raw figures of each repetition of the measurement, for the JSON report."""
     skip_reason: str = ""
-    """Why nothing was measured, such as a system to compare with that is not installed."""
+    """Why nothing was measured or rated, such as a system to compare with that is not installed."""
     spread: tuple[float, float] | None = None
     """The lowest and the highest round, if the figure is a median of rounds."""
     label: str = ""
     """What people read instead of the name: the service, the quantity, and the baseline by which it is divided."""
+    is_timed: bool = True
+    """Whether a busy host distorts the figure."""
 
     @property
     def title(self) -> str:
@@ -33,8 +35,8 @@ class Target:
 
     @property
     def met(self) -> bool | None:
-        """Whether the figure meets the bound. None if nothing was measured, which is not a pass."""
-        if self.figure is None:
+        """Whether the figure meets the bound. None if it is skipped, or was not measured, which is not a pass."""
+        if self.figure is None or self.skip_reason:
             return None
         return self.figure >= self.bound if self.at_least else self.figure < self.bound
 
@@ -85,6 +87,11 @@ def ratio_at_least(
         return target
     ratios = [figures[numerator] / figures[denominator] for figures in rounds]
     return replace(target, figure=median(ratios), spread=(min(ratios), max(ratios)))
+
+
+def skip_timed(targets: Sequence[Target], reason: str) -> list[Target]:
+    """Keep the figures, but rate none that depends on the speed of the host."""
+    return [replace(one, skip_reason=reason) if one.is_timed and one.figure is not None else one for one in targets]
 
 
 def render_targets(targets: Sequence[Target]) -> str:

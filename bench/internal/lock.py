@@ -176,6 +176,7 @@ def build_targets(results: list[Figures], expiries: Sequence[Expiry], skip_reaso
             "leases",
             EARLY_LEASES_BOUND,
             at_least=False,
+            is_timed=False,
             figure=early_count,
             label="Locks: leases that ended too early",
         ),

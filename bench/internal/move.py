@@ -101,7 +101,7 @@ def build_targets(phases: list[Document], moved_share: float) -> list[Target]:
     slowdown = p99["moving"] / p99["quiet"] if p99["quiet"] else None
     return [
         Target("p99 while replicas move", "times the quiet p99", P99_RATIO_MAX, at_least=False, figure=slowdown),
-        Target("replicas moved for a fourth node", "of all", MOVED_SHARE_MAX, at_least=False, figure=moved_share),
+        Target("replicas moved for a fourth node", "of all", MOVED_SHARE_MAX, False, moved_share, is_timed=False),
     ]
 
 

@@ -42,7 +42,7 @@ class Change(StrEnum):
     UNEQUAL_FAULTS = "unequal faults"
     """A count of an experiment differs, but not for each fault."""
     DISTORTED = "distorted"
-    """An overloaded host has decided a latency."""
+    """An overloaded host has decided the figure."""
 
 
 class Preference(Enum):

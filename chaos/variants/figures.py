@@ -55,6 +55,10 @@ TAIL = Scale(Preference.LOWER, resolution=10)
 """The scheduler of the host delays single requests by this much."""
 COST = Scale(Preference.LOWER, resolution=0.2)
 OUTAGE = Figure("max_unavailable_ms", "longest outage", TWO_TICKS)
+LOCK_WAIT = Figure("lock_wait_ms", "longest wait for a lock", TWO_TICKS)
+ZONE_WAIT = Figure("zone_loss_wait_ms", "longest wait of the other zones when one is lost", TWO_TICKS)
+WAITS = (OUTAGE, LOCK_WAIT, ZONE_WAIT)
+"""An overloaded host distorts these if it has caused the longest outage."""
 FAULTS = Figure("faults", "faults of nodes", Scale(Preference.NEITHER))
 FIGURES = (
     FAULTS,
@@ -73,8 +77,8 @@ FIGURES = (
     Figure("p99_during_ms", "p99 latency during the faults", TAIL, is_latency=True),
     # A split vote adds an election.
     Figure("elections", "elections", Scale(Preference.LOWER, resolution=1), grows_with_faults=True),
-    Figure("lock_wait_ms", "longest wait for a lock", TWO_TICKS),
-    Figure("zone_loss_wait_ms", "longest wait of the other zones when one is lost", TWO_TICKS),
+    LOCK_WAIT,
+    ZONE_WAIT,
 )
 WRITE_FROM_ZONE = "write_from_{}_ms"
 

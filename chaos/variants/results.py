@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from tenfold.chaos.base.comparison import Change, Comparison, Estimate, Rating, compare
 from tenfold.chaos.base.verdicts import Verdict, worst_verdict
-from tenfold.chaos.variants.figures import FAULTS, Figure, list_figures
+from tenfold.chaos.variants.figures import FAULTS, OUTAGE, Figure, list_figures
 from tenfold.chaos.variants.runs import Run
 
 
@@ -30,7 +30,7 @@ class Variant:
 
     @property
     def overloaded_runs(self) -> int:
-        return sum(run.was_overloaded for run in self.runs)
+        return sum(run.was_overloaded or run.is_distorted(OUTAGE) for run in self.runs)
 
     def estimate_at(self, figure: Figure, faults: float) -> Estimate:
         """Return a measured figure as it would be with this many faults, if it grew in proportion to them."""
@@ -75,7 +75,7 @@ class Results:
         """Names an overloaded host, if there was one."""
         overloaded = sum(variant.overloaded_runs for variant in self.variants)
         runs = sum(len(variant.runs) for variant in self.variants)
-        effect = "That lengthens outages, and no latency is rated. `tenfold sim run` compares on any host."
+        effect = "The times that it has distorted are not rated. `tenfold sim run` compares on any host."
         return f"The host was overloaded in {overloaded} of {runs} runs. {effect}" if overloaded else ""
 
     @property
@@ -105,7 +105,7 @@ class Results:
             return Cell(estimate, None)
         own, other = (Estimate.of_median(one.values(figure)) for one in (variant, self.baseline))
         comparison = compare(other, own, figure.scale)
-        if figure.is_latency and (variant.overloaded_runs or self.baseline.overloaded_runs):
+        if any(run.is_distorted(figure) for run in (*variant.runs, *self.baseline.runs)):
             return Cell(estimate, comparison._replace(change=Change.DISTORTED))
         if figure.grows_with_faults and (comparison.is_apart or comparison.is_notable):
             faults = max(1, self.baseline.runs[0].figures[FAULTS.name])

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import msgspec
 
-from tenfold.chaos.base.outage import Outage, headline_outages
+from tenfold.chaos.base.outage import Outage, OutageCause, headline_outages
 from tenfold.chaos.base.report.clock import counting_from
 from tenfold.chaos.base.report.page import Series, Span
 from tenfold.chaos.base.verdicts import Verdict
@@ -30,7 +30,7 @@ from tenfold.chaos.selftest.report.operation_series import client_series
 from tenfold.chaos.selftest.report.zones import Zones
 from tenfold.chaos.selftest.verdict import check_history
 from tenfold.chaos.selftest.workloads.registry import shown_workload_name
-from tenfold.chaos.variants.figures import main_faults, measure
+from tenfold.chaos.variants.figures import WAITS, Figure, main_faults, measure
 from tenfold.cluster.errors import invalid
 
 RUN_FOLDER = re.compile(r"run-([0-9]+)")
@@ -65,6 +65,12 @@ class Run:
     charts: Charts
     command: str
     was_overloaded: bool
+
+    def is_distorted(self, figure: Figure) -> bool:
+        """Return whether an overloaded host has decided a figure."""
+        if figure in WAITS:
+            return self.longest_outage is not None and self.longest_outage.cause is OutageCause.OVERLOAD
+        return figure.is_latency and self.was_overloaded
 
 
 def run_folder(number: int) -> str:

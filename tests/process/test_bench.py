@@ -139,6 +139,7 @@ def test_a_node_whose_syncs_are_slow_fails_the_guards_of_its_writes(tmp_path, mo
     monkeypatch.setattr(requests, "BenchCluster", SlowCluster)
     monkeypatch.setattr(postgres, "describe_missing", lambda: "not needed")
     monkeypatch.setattr(compare, "QUICK_WINDOW_S", 0.1)
+    monkeypatch.setattr(compare, "check_host", lambda: 0.0)  # A busy host would leave the guards open.
     arguments = ["bench", "compare", "--only", "requests", "--quick", "--out", str(tmp_path)]
     assert run_app(compose(arguments), arguments) == 1
     set_entry, script_entry, *_ = json.loads((tmp_path / "compare.json").read_text())["findings"]

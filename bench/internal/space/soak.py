@@ -332,7 +332,8 @@ async def soak(
         finally:
             for load in loads:
                 load.dataset.close()
-    targets = judge_levelling(results.samples, duration_s) + judge_costs(results.cpu_us_per_record, duration_s)
+    targets = [replace(target, is_timed=False) for target in judge_levelling(results.samples, duration_s)]
+    targets += judge_costs(results.cpu_us_per_record, duration_s)
     summary = (
         f"{results.written_mib:.0f} MiB written, {results.live_mib:.0f} MiB live, {len(results.faults)} faults; "
         f"{'; '.join(results.problems) or 'all data is correct'}"

@@ -14,7 +14,7 @@ from typing import Annotated
 import typer
 
 from tenfold.bench.harness.additions import from_extensions
-from tenfold.bench.harness.host import check_host
+from tenfold.bench.harness.host import BUSY_REASON, BUSY_SHARE, check_host
 from tenfold.bench.harness.options import parse_names
 from tenfold.bench.harness.peers.versions import describe_versions, read_versions
 from tenfold.bench.harness.report import DEFAULT_OUT, INTERRUPTED, Document, OutOption, QuickOption, Report
@@ -46,7 +46,9 @@ QUICK_WINDOW_S = 1.0
 DECIDING_ROUNDS_MIN = 9
 """The fewest rounds whose confidence interval leaves one out, so that a single lucky round hides no regression."""
 FURTHER_ROUNDS_MIN = 3
-OPEN_ADVICE = "An open result has rounds on both sides of its guard. Raise --rounds, or use a quieter host."
+OPEN_ADVICE = (
+    "An open result has rounds on both sides of its guard, or a busy host. Raise --rounds, or use a quiet one."
+)
 
 Part = Callable[[int, float], Awaitable[list[Comparison]]]
 """Takes the number of rounds and the length of a measurement window in seconds."""
@@ -125,6 +127,11 @@ async def _run_part(name: str, rounds: int, window_s: float) -> list[Document]:
     return [entry for guard in guards for entry in guard.to_documents()]
 
 
+def _leave_open(entry: Document) -> Document:
+    """Withdraw the verdict on a figure that a busy host has distorted."""
+    return entry if entry["skipped"] else entry | {"met": None, "verdict": Verdict.OPEN.value, "warning": BUSY_REASON}
+
+
 @command(app, interrupted=INTERRUPTED)
 async def compare(
     output: Output,
@@ -172,12 +179,13 @@ async def compare(
     default_rounds = QUICK_ROUNDS if quick else ROUNDS
     default_window_s = QUICK_WINDOW_S if quick else WINDOW_S
     versions = read_versions()
-    other_programs = 0.0
+    shares = [check_host()]
     entries: list[Document] = []
     for part in parts:
-        other_programs = max(other_programs, check_host())  # No process of the benchmark runs between two parts.
-        entries += await _run_part(part, rounds or default_rounds, seconds or default_window_s)
+        own = await _run_part(part, rounds or default_rounds, seconds or default_window_s)
+        shares.append(check_host())  # No process of the benchmark runs between two parts.
+        entries += map(_leave_open, own) if part != "memory" and max(shares[-2:]) >= BUSY_SHARE else own
     document = {"findings": entries, "services": services.to_document(entries), "peers": versions}
     text = [*services.render_services(entries), render_results(entries), describe_versions(versions)]
     report = Report("compare", document, text, failure=describe_regressions(entries))
-    report.publish(output, out, other_programs)
+    report.publish(output, out, max(shares))

@@ -15,7 +15,7 @@ from tenfold.bench.harness.host import BUSY_SHARE
 from tenfold.bench.harness.points import FAILURES, Document, Point
 from tenfold.bench.studies.diff.metrics import find_preference, list_results
 from tenfold.bench.studies.diff.pairs import DELAYS, pair_points, without
-from tenfold.chaos.base.comparison import Comparison, Estimate, Scale, compare
+from tenfold.chaos.base.comparison import Change, Comparison, Estimate, Scale, compare
 
 LOAD_RATIO_MAX = 2.0
 REPORTED_OPTIONS = ("rounds", "seconds_per_cell", "only", "kills", "seed", "seconds", "replicas", "keys")
@@ -47,11 +47,14 @@ def compare_runs(a: Run, b: Run) -> Diff:
     points_a, points_b = list_results(a), list_results(b)
     pairs = pair_points(points_a, points_b)
     ranges_a, ranges_b = _typical_ranges(points_a), _typical_ranges(points_b)
+    was_busy = max(a.description.other_programs_cpu, b.description.other_programs_cpu) >= BUSY_SHARE
     differences = []
     for point_a, point_b in pairs:
         typical_ratio = max(ranges_a.get(point_a.metric, 1), ranges_b.get(point_b.metric, 1))
         scale = Scale(find_preference(point_b, b), typical_ratio=typical_ratio)
         comparison = compare(Estimate(point_a.value, point_a.spread), Estimate(point_b.value, point_b.spread), scale)
+        if was_busy and comparison.change is not Change.EQUAL:
+            comparison = comparison._replace(change=Change.DISTORTED)
         differences.append(Difference(point_a, point_b, comparison))
     only_a = without(points_a, (point for point, _ in pairs))
     only_b = without(points_b, (point for _, point in pairs))

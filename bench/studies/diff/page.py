@@ -88,9 +88,15 @@ def _group(diff: Diff) -> tuple[list[Difference], list[Difference], list[Differe
     return _largest_first(clear), _largest_first(unknown), others
 
 
+def _list_distorted(diff: Diff) -> list[Difference]:
+    return _largest_first([row for row in diff.differences if row.comparison.change is Change.DISTORTED])
+
+
 def summarize(diff: Diff) -> str:
     if not diff.differences:
         return "Nothing can be compared, because the runs have no measurement in common."
+    if _list_distorted(diff):
+        return "No difference is rated, because the host was busy."
     clear, unknown, _ = _group(diff)
     sentences = []
     if with_rounds := [row for row in diff.differences if row.a.spread and row.b.spread]:
@@ -127,6 +133,7 @@ def build_document(diff: Diff) -> Document:
         "Figures",
         METHOD,
         _render_differences("Beyond the noise", clear, is_open=True),
+        _render_differences("Changed, on a busy host", _list_distorted(diff), is_open=True),
         _render_differences("Changed, with unknown noise", notable, is_open=True),
         _render_differences("Slightly changed, with unknown noise", slight, is_open=is_short),
         _render_differences("Equal, or within the noise", others, is_open=is_short),

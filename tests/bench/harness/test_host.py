@@ -11,11 +11,13 @@ from tenfold.bench.harness import data_disk
 from tenfold.bench.harness.folders import read_run
 from tenfold.bench.harness.host import WINDOWS_MAX, check_host
 from tenfold.bench.harness.report import Report
+from tenfold.bench.harness.targets import Target
 from tenfold.bench.studies.diff.differences import compare_runs
+from tenfold.bench.studies.diff.page import build_document
 from tenfold.bench.studies.replication import command as replication
 from tenfold.chaos.base.report.document import Document
 from tenfold.chaos.base.report.page import Heading
-from tenfold.client.cli.output import Output, run_app
+from tenfold.client.cli.output import Failure, Output, run_app
 from tests.bench.busy_host import set_other_programs
 
 WARNING = "other programs took 90%"
@@ -46,6 +48,20 @@ def test_a_busy_host_is_named_in_every_form_of_the_report(
     texts = [notes, " ".join(compare_runs(run, run).warnings)]
     texts += [(tmp_path / name).read_text() for name in ("trial.txt", "trial.html")]
     assert [WARNING in text for text in texts] == [warns] * 4
+
+
+@pytest.mark.parametrize(("share", "missed"), [(0.0, "wait; early leases"), (0.9, "early leases")])
+def test_a_busy_host_leaves_timed_targets_and_differences_unrated(share, missed, monkeypatch, tmp_path):
+    def publish(folder, wait_ms):
+        wait = Target("wait", "ms", 100, False, wait_ms)
+        targets = [wait, Target("early leases", "leases", 1, False, 1, is_timed=False)]
+        with pytest.raises(Failure, match=f"^targets not met: {missed}$"):
+            Report("trial", {}, [], targets=targets).publish(Output(json_wanted=True), folder)
+        return read_run(folder / "trial.json")
+
+    set_other_programs(monkeypatch, share)
+    diff = compare_runs(publish(tmp_path / "a", 200), publish(tmp_path / "b", 900))
+    assert ("looks worse" in build_document(diff).to_text()) == (not share)
 
 
 @pytest.fixture

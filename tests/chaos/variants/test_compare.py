@@ -7,9 +7,12 @@ from xml.etree import ElementTree
 
 import pytest
 
+from tenfold.chaos.base.outage import OutageCause
 from tenfold.chaos.cli import app
 from tenfold.chaos.run_command import compare
 from tenfold.chaos.selftest import experiment
+from tenfold.chaos.selftest.checkers.leaders import Interval
+from tenfold.chaos.selftest.checkers.outage_evidence import Obstacle, OutageEvidence
 from tenfold.chaos.selftest.checkers.zones import DuringLoss, LossKind, ZoneFigures
 from tenfold.chaos.selftest.experiment.forecast import starting_phase
 from tenfold.client.cli.output import Exit, run_app
@@ -80,6 +83,13 @@ def test_an_overloaded_host_is_named_once_and_no_latency_is_rated(run, monkeypat
     run("kill --replicas 3,5 --repeat 2")
     assert run.out.count("overloaded") == 1 and "The host was overloaded in 4 of 4 runs" in run.out.split("\n\n")[0]
     assert "is better in longest outage." in run.out
+
+
+def test_an_outage_that_the_host_has_caused_is_not_rated(run, monkeypatch):
+    overload = Obstacle(OutageCause.OVERLOAD, Interval(0, 10**12), {})
+    monkeypatch.setattr(OutageEvidence, "obstacles", lambda *arguments: [overload])
+    run("kill --replicas 3,5 --repeat 2")
+    assert "The host was overloaded in" in run.out and "better in longest outage" not in run.out
 
 
 def test_a_client_that_is_stuck_does_not_improve_the_latency(run):

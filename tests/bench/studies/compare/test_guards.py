@@ -18,6 +18,7 @@ from tenfold.bench.studies.compare import command as compare
 from tenfold.bench.studies.compare.comparisons import minio, resources
 from tenfold.bench.studies.compare.guards import Guard, Verdict, higher_is_better, lower_is_better
 from tenfold.client.cli.output import run_app
+from tests.bench.busy_host import set_other_programs
 from tests.tidy import tree
 
 PUT = "a put of a single caller, p50, against etcd's from h2load"
@@ -114,6 +115,12 @@ async def test_a_ratio_that_is_exactly_at_its_bound_rarely_fails(monkeypatch):
 )
 def test_a_rate_must_reach_its_bound(ratios, verdict):
     assert Guard(higher_is_better("x", "tenfold", "baseline", rounds_of(ratios), label="x"), bound=3).verdict is verdict
+
+
+def test_a_busy_host_leaves_a_guard_open(run, table, monkeypatch):
+    set_other_programs(monkeypatch, 0.0, 0.9)
+    code, entries = run(scripted_part("x", [9]))
+    assert code == 0 and {(entry["verdict"], entry["met"]) for entry in entries} == {("open", None)}
 
 
 def test_a_missing_baseline_is_skipped_with_its_reason(run, table, capsys):
