@@ -18,7 +18,7 @@ from tenfold.client.cli.command import DEFAULT_DIRECTORY, Dir, command
 from tenfold.client.cli.lookup import report_location
 from tenfold.client.cli.output import Exit, Output, error_name, fail, note
 from tenfold.client.cli.values import JsonObject
-from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.formats.counts import format_count
 
 if TYPE_CHECKING:
@@ -56,6 +56,11 @@ async def add(
     from tenfold.client.cli.cluster.status_view import redundancy_text
     from tenfold.cluster.local.move_waiter import announced_if_slow
 
+    present = {cluster.settings.entry(node).zone for node in cluster.nodes}
+    if not parse_zones(zones) and all(present):
+        raise invalid(
+            "--zone", f"is needed, because every node has a zone; name {', '.join(sorted(present))} or a new one"
+        )
     with announced_if_slow(note, "waiting for the cluster to admit the new nodes"):
         added = await cluster.add(count, parse_zones(zones))
     note(f"{', '.join(added)} joined")
