@@ -47,7 +47,7 @@ def test_power_cuts_of_all_nodes_a_majority_and_one_node_lose_nothing(tmp_path):
     exit_code, result, page = run_chaos(tmp_path, f"--faults power --rounds 3 --require {required}")
     assert result["situations"]["torn_tails"] and result["situations"]["restarts_from_state"]
     assert (exit_code, result["acknowledged_lost"], result["acknowledged_unverified"]) == (0, 0, 0), result
-    assert "3 power cuts" in page and "power n1, n2, n3" in page
+    assert "3 power cuts" in page and "power cut n1, n2, n3" in page
 
 
 @pytest.mark.extended

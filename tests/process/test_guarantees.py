@@ -105,7 +105,7 @@ def test_each_api_has_the_isolation_that_it_promises(workload, tmp_path):
 def test_an_interrupted_run_reports_the_violation_that_it_saw(tmp_path):
     history = tmp_path / "run" / "history.jsonl"
     with start_command(
-        "chaos", "run", *SMALL, "--out", history.parent, "--bug", "ttl-ends-early", "--duration", "10m"
+        "chaos", "run", "kill", *SMALL, "--out", history.parent, "--bug", "ttl-ends-early", "--duration", "10m"
     ) as process:
         wait_until(lambda: history.exists() and b'"program":{' in history.read_bytes(), "no key expired early")
         process.send_signal(signal.SIGINT)

@@ -213,9 +213,9 @@ def test_the_reports_count_from_the_start_of_the_timeline(tmp_path):
         recorder.record(2, "invoke", "get", key="k", shard=1, final=True)
         recorder.record(2, "ok", "get", key="k", version=0, shard=1, final=True)
     experiment.check_run(tmp_path, lambda line: None, ClusterTimeline())
-    assert "| 1.000 | kill | invoke |" in (tmp_path / experiment.REPORT).read_text(encoding="utf-8")
+    assert "| 1.000 s | kill | invoke |" in (tmp_path / experiment.REPORT).read_text(encoding="utf-8")
     page = (tmp_path / HTML_REPORT).read_text(encoding="utf-8")
-    assert ">1.00 s<" in page and ">-2.0000 s<" in page
+    assert ">1.00 s<" in page and ">2.0000 s before the timeline<" in page
 
 
 def test_the_name_of_a_fault_may_have_capitals(tmp_path):
