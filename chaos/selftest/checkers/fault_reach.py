@@ -63,10 +63,6 @@ class FaultReach:
     def _faults(self) -> list[FaultPeriod]:
         return find_reported_faults(self._history)
 
-    def shards_touched(self, fault: FaultPeriod) -> list[int]:
-        """Return the shards that a fault may have touched."""
-        return [shard for shard in self.shards if self.may_have_touched(fault, shard)]
-
     def faults_touching(self, shard: int | None, first_ns: int, last_ns: int) -> list[FaultPeriod]:
         """Return, in order, the faults that may have touched a shard between two times. None stands for any shard.
 

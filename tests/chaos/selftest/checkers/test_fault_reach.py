@@ -17,7 +17,8 @@ def history_of(story, replicas=REPLICAS):
 
 
 def touched(history):
-    return [FaultReach(history).shards_touched(fault) for fault in find_reported_faults(history)]
+    reach, faults = FaultReach(history), find_reported_faults(history)
+    return [[shard for shard in reach.shards if reach.may_have_touched(fault, shard)] for fault in faults]
 
 
 @pytest.mark.parametrize(
