@@ -152,6 +152,8 @@ class Call:
     """Returns for how long between two times the shards certainly had leaders."""
     clock_ratio: float = 1.0
     """The lowest possible speed of one clock relative to another."""
+    has_kept_leaders: Callable[[float, float], bool] = lambda since_s, until_s: False
+    """Returns whether the shards certainly kept their leaders between two times. That is known a second later."""
     choices: list[int] = field(default_factory=list)
     """The alternatives to take. Beyond them, `either` takes the first."""
     widths: list[int] = field(default_factory=list)

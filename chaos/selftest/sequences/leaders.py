@@ -35,6 +35,7 @@ class Leaders:
         self.now_s = now_s
         self._samples: dict[tuple[int, int], deque[Sample]] = defaultdict(lambda: deque(maxlen=SAMPLES))  # by term too
         self._spans: dict[int, list[tuple[float, float]]] = defaultdict(list)
+        self._last_election_s: dict[int, float] = {}  # when a new term was first seen
 
     def led_s(self, shards: Collection[int], since_s: float, until_s: float) -> float:
         """Return the time with a leader of the shard that has had the least. No shards means all."""
@@ -46,7 +47,17 @@ class Leaders:
             default=0,
         )
 
+    def has_kept_leaders(self, shards: Collection[int], since_s: float, until_s: float) -> bool:
+        """Return whether each shard certainly had one leader throughout. A deposed one may still claim to lead."""
+        return all(
+            self._last_election_s.get(shard, 0) <= since_s
+            and any(start_s <= since_s and until_s <= end_s for start_s, end_s in self._spans[shard])
+            for shard in shards
+        )
+
     def note(self, leader: node_pb2.ReplicaStatus) -> None:
+        if (leader.shard, leader.term) not in self._samples:
+            self._last_election_s[leader.shard] = self.now_s()
         now_s, samples, spans = self.now_s(), self._samples[leader.shard, leader.term], self._spans[leader.shard]
         if samples and (now_s - samples[-1].time_s > GAP_S_MAX or leader.applied_index < samples[-1].last_index):
             samples.clear()

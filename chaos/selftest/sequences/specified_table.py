@@ -5,6 +5,7 @@ keep handles such as versions or receipts, but it knows nothing about the right 
 """
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, ClassVar
 
 from tenfold.chaos.selftest.sequences.conformance import Conformance, Request, to_plain
@@ -71,7 +72,8 @@ class SpecifiedTable(Table):
     def _call(self, start_s: float, reply: object) -> Call:
         leaders, conditions, shards = self.side.leaders, self.side.conditions, self.shards()
         ratio = SKEWED_CLOCK_RATIO if conditions.is_simulated or conditions.has_clock_faults else CLOCK_RATIO
-        return Call(start_s, leaders.now_s(), reply, lambda since, until: leaders.led_s(shards, since, until), ratio)
+        led_s, has_kept_leaders = partial(leaders.led_s, shards), partial(leaders.has_kept_leaders, shards)
+        return Call(start_s, leaders.now_s(), reply, led_s, ratio, has_kept_leaders)
 
     async def retry(self, position: int | None = None) -> object:
         """Repeat earlier requests. The specification knows that they must not take effect again."""

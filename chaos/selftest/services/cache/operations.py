@@ -1,12 +1,11 @@
-"""The operations on each kind of Redis database.
+"""The operations on Redis's data types in each kind of database, which are compared with a twin.
 
 Two databases have almost no memory on the cluster, and plenty on the twin. Their values are therefore read back from
 their stored form after most commands, and not only after a failover.
 """
 
 import asyncio
-import re
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from types import MappingProxyType
@@ -14,17 +13,25 @@ from typing import Any
 
 from tenfold.chaos.base.report.markup import shorten
 from tenfold.chaos.selftest.sequences.dice import FLAG, Dice, Maybe, expand, payload
-from tenfold.chaos.selftest.sequences.replies import UNLESS_FORGOTTEN, WRONG, Failed, Incomparable
+from tenfold.chaos.selftest.sequences.replies import UNLESS_FORGOTTEN, WRONG, Failed
 from tenfold.chaos.selftest.sequences.table import (
-    LONG_S,
     Role,
     Side,
     Table,
-    eventually,
     long_timers,
     operation,
     replies_of,
 )
+from tenfold.chaos.selftest.services.cache.databases import (
+    EXPIRING_DATABASE,
+    FLUSHED_DATABASE,
+    SMALL_BOUND_DATABASE,
+    SMALL_DURABLE_DATABASE,
+    STORES,
+    UNAVAILABLE,
+    configure_databases,
+)
+from tenfold.chaos.selftest.services.cache.native_operations import CachedValues
 from tenfold.chaos.selftest.services.cache.redis_commands import (
     FUTURE_S,
     KEYS,
@@ -41,17 +48,7 @@ from tenfold.client.cache.connection import Connection, RedisCommand, RedisReply
 from tenfold.client.cache.settings import CACHE_DATABASE, MAIN_DATABASE, POLICIES, WRITE_THROUGH_DATABASE
 from tenfold.cluster.errors import InvalidArgument
 
-FLUSHED_DATABASE = 3
-SMALL_DURABLE_DATABASE = 4
-SMALL_BOUND_DATABASE = 5
-WRITE_BACK_DATABASE = 6
-EXPIRING_DATABASE = 7
-STORES = MappingProxyType(
-    {WRITE_THROUGH_DATABASE: "redis/", SMALL_BOUND_DATABASE: "seq-around/", WRITE_BACK_DATABASE: "seq-back/"}
-)
-SMALL_MEMORY_BYTES = 1000
 RECONNECT_PAUSE_S = 0.2
-SETTINGS_CONFIRMATIONS = 12
 WATCH_ATTEMPTS = 3
 """A failover or another sequence's invalidation aborts a transaction. Repeating it shows that it had no effect."""
 VALUE = payload(2048, 4096)
@@ -60,7 +57,6 @@ TAGS = ("red", "blue")
 NAMED_CHARACTERS_MAX = 48
 """The name of a field becomes a digest if it has over `TEXT_BYTES_MAX` bytes."""
 
-UNAVAILABLE = re.compile(r"\b(CLUSTERDOWN|TRYAGAIN|BUSY)\b")
 READS = MappingProxyType(
     {
         b"string": "GET {}",
@@ -255,16 +251,6 @@ class StoredKeys(CacheTable):
     async def fill(self, commands: list[str]) -> object:
         return await self._transact(commands, watches=False) if commands[1:] else await self._send(*commands)
 
-    @operation(Role.CHANGES, key=KEYS, value=VALUE, ttl=TTL)
-    async def put(self, key: str, value: str, **options: Any) -> object:
-        await self.cache.put(self._name(key), expand(value), db=self.db, **options)
-        return await self.cache.get(self._name(key), db=self.db)
-
-    @operation(Role.DRAINS, 0.5, key=KEYS)
-    async def delete(self, key: str) -> object:
-        existed = await self.cache.delete(self._name(key), db=self.db)
-        return {"delete": existed, "get_many": await self.cache.get_many([self._name(key)], db=self.db)}
-
     @operation(Role.CHANGES, key=KEYS, target=KEYS)
     async def restore(self, key: str, target: str) -> object:
         (dump,) = await self._send(f"DUMP {key}")
@@ -279,13 +265,11 @@ class StoredKeys(CacheTable):
 
 class DurableKeys(StoredKeys):
     name = "durable"
-    sequences = 40
+    sequences = 32
     databases = (MAIN_DATABASE, SMALL_DURABLE_DATABASE)
     excluded = MappingProxyType(
         {
             "CACHE": "`invalidate` runs the same code.",
-            "stats commands": "They describe the nodes, and not the data.",
-            "load.stale load.ahead": "It needs a timer that ends during the run.",
             "EVALSHA": "It is EVAL, unless a restart has emptied the cache of scripts.",
             "FLUSHALL": "It would delete the keys of all other sequences and workloads.",
         }
@@ -299,23 +283,7 @@ class DurableKeys(StoredKeys):
 
     @classmethod
     async def prepare(cls, side: Side) -> None:
-        """Configure the databases of all tables of the cache, and wait until the nodes know the last setting."""
-        cache = side.client.cache
-        small: Mapping[str, Any] = {"max_memory": 0 if side.is_twin else SMALL_MEMORY_BYTES}
-        default_ttl: Mapping[str, Any] = {} if side.conditions.has_clock_faults else {"ttl": 999 * LONG_S}
-        await cache.configure(FLUSHED_DATABASE, write="durable")
-        await cache.configure(SMALL_DURABLE_DATABASE, write="durable", **small)
-        await cache.configure(EXPIRING_DATABASE, jitter=1e-5, **default_ttl)
-        await cache.configure(WRITE_BACK_DATABASE, write="back", store=STORES[WRITE_BACK_DATABASE], **default_ttl)
-        await cache.configure(SMALL_BOUND_DATABASE, write="around", store=STORES[SMALL_BOUND_DATABASE], **small)
-
-        async def reads_through(key: str) -> bool:
-            await side.client.kv.put(STORES[SMALL_BOUND_DATABASE] + key, "ready")
-            (reply,) = await asyncio.gather(cache.run("GET", key, db=SMALL_BOUND_DATABASE), return_exceptions=True)
-            return reply == b"ready"
-
-        for number in range(SETTINGS_CONFIRMATIONS):  # Each has a connection of its own, to any node.
-            await eventually(partial(reads_through, str(number)))
+        await configure_databases(side)
 
     async def contents(self) -> dict[str, object]:
         contents = await super().contents()
@@ -367,16 +335,6 @@ class DurableKeys(StoredKeys):
         await self._send((b"FUNCTION", b"LOAD", b"REPLACE", code))
         return {"FUNCTION LOAD": loaded, "FCALL": await self._send(f"FCALL {name} 1 {key}")}
 
-    @operation(Role.CHANGES, key=KEYS, value=VALUE, ttl=TTL, tag=TAGS)
-    async def load(self, key: str, value: str, tag: str, **options: Any) -> object:
-        async def loader() -> bytes:
-            return expand(value)
-
-        loaded = await self.cache.load(self._name(key), loader, tags=[self.tag + tag], db=self.db, **options)
-        if await self._send(f"EXISTS {key}") == [0]:
-            raise Incomparable("a failover or an invalidation kept the loaded value from being stored")
-        return loaded
-
     @operation(Role.DRAINS, tag=(*TAGS, *TAGS, ""))
     async def invalidate(self, tag: str) -> object:
         if tag and self.db != MAIN_DATABASE:  # It breaks every WATCH in the database, also those of workloads.
@@ -410,7 +368,7 @@ NOT_IN_STORE = (
 
 class BoundKeys(StoredKeys):
     name = "bound"
-    sequences = 16
+    sequences = 12
     databases = (WRITE_THROUGH_DATABASE, SMALL_BOUND_DATABASE)
     # The manual says that the first two start again after a reload. The others are derived from them.
     normalisers = MappingProxyType(dict.fromkeys(("entries-added", "max-deleted-entry-id", "entries-read", "lag")))
@@ -453,40 +411,11 @@ class BoundKeys(StoredKeys):
         await self.cache.invalidate(db=self.db, prefix=self.tag)
 
 
-class WriteBackKeys(CacheTable):
-    """A write may be lost until it is in the store, so each step waits for that."""
-
-    name = "back"
-    sequences = 3
-    databases = (WRITE_BACK_DATABASE,)
-
-    async def _write(self, key: str, command: str) -> object:
-        name = STORES[self.db] + self._name(key)
-        before = await self.client.kv.get(name)
-        replies = await self._send(command)
-
-        async def is_stored() -> bool:
-            return await self.client.kv.get(name) != before
-
-        has_written = replies != [0]
-        if has_written and not await eventually(is_stored):
-            raise Failed("the write was lost before it was written back")
-        return replies
-
-    @operation(Role.FILLS, 3, key=KEYS, value=VALUE, verb=("SET", "APPEND"))
-    async def write(self, key: str, value: str, verb: str) -> object:
-        return await self._write(key, f"{verb} {key} 1{value}")
-
-    @operation(Role.DRAINS, key=KEYS)
-    async def delete(self, key: str) -> object:
-        return await self._write(key, f"DEL {key}")
-
-
 class VolatileKeys(CacheTable):
     """A key may be forgotten at any time, so no write depends on its value, and none has a reply to compare."""
 
     name = "volatile"
-    sequences = 8
+    sequences = 5
     databases = (CACHE_DATABASE, EXPIRING_DATABASE)
 
     async def _read(self, key: str) -> object:
@@ -503,15 +432,6 @@ class VolatileKeys(CacheTable):
         if tag:
             await self._send(f"TAG {key} @{tag}")
 
-    @operation(Role.CHANGES, 3, key=KEYS, value=VALUE, ttl=TTL)
-    async def put(self, key: str, value: str, **options: Any) -> None:
-        await self.cache.put(self._name(key), expand(value), db=self.db, **options)
-        await self._send(f"TAG {key}")  # It would keep the old value's tags, unless that was forgotten.
-
-    @operation(Role.DRAINS, 2, key=KEYS)
-    async def delete(self, key: str) -> None:
-        await self.cache.delete(self._name(key), db=self.db)
-
     @operation(Role.DRAINS, tag=TAGS)
     async def invalidate(self, tag: str) -> object:
         await self.cache.invalidate(db=self.db, tag=self.tag + tag)
@@ -522,4 +442,4 @@ class VolatileKeys(CacheTable):
         return await self._read(key)
 
 
-TABLES = (DurableKeys, BoundKeys, WriteBackKeys, VolatileKeys)
+TABLES = (CachedValues, DurableKeys, BoundKeys, VolatileKeys)

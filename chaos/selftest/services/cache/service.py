@@ -1,6 +1,6 @@
 """How the harness checks the cache."""
 
-from tenfold.chaos.selftest.sequences.guarantee import transparency
+from tenfold.chaos.selftest.sequences.guarantee import conformance, transparency
 from tenfold.chaos.selftest.service import Service
 from tenfold.chaos.selftest.services.cache.journeys import JOURNEYS
 from tenfold.chaos.selftest.services.cache.native_probes import NATIVE_PROBES
@@ -11,6 +11,7 @@ SERVICE = Service(
     other_workloads=("redis",),
     scenarios=(*PROBES, *NATIVE_PROBES, *JOURNEYS),
     transparency=transparency("cache", "Redis keys, apart from the documented losses,", bug="cache-misses-the-store"),
+    conformance=conformance("cache", bug="cache-keeps-load-leases"),
     sidecars=("cache",),
     overlaps={
         "durable": "linearizable current retry-safe",

@@ -49,6 +49,8 @@ class Lease:
     loader: bytes
     ttl: float | None
     tags: Sequence[str]
+    old_tags: Sequence[str]
+    """Those of the value that it replaces. Invalidating one of them revokes the lease too."""
     since_s: float
 
 
@@ -61,9 +63,9 @@ class Excuse:
     until_s: float
 
 
-def _refuse_unless(is_valid: object, field: str) -> None:
+def _refuse_unless(is_valid: object) -> None:
     if not is_valid:
-        raise Refused("INVALID_ARGUMENT", field=field)
+        raise Refused("INVALID_ARGUMENT")
 
 
 class CacheSpecification(Specification):
@@ -88,24 +90,24 @@ class CacheSpecification(Specification):
 
     def get(self, call: Call, key: str, *, db: int = 0) -> object:
         """A value that `load` keeps for `stale` has not expired yet."""
-        _refuse_unless(db in DATABASES, "db")
+        _refuse_unless(db in DATABASES)
         self._review_excuse(call)
         value = self._find(call, key)
         return value and value.data
 
     def get_many(self, call: Call, keys: Sequence[str], *, db: int = 0) -> object:
-        _refuse_unless(db in DATABASES, "db")
+        _refuse_unless(db in DATABASES)
         return [self.get(call, key, db=db) for key in keys]
 
     def put(self, call: Call, key: str, value: bytes, *, ttl: float | None = None, db: int = 0) -> None:
         """The key loses its old TTL, but keeps its tags."""
-        _refuse_unless(ttl is None or ttl > 0, "ttl")
-        _refuse_unless(db in DATABASES, "db")
+        _refuse_unless(ttl is None or ttl > 0)
+        _refuse_unless(db in DATABASES)
         self._write(key, self._new_value(call, value, ttl, self._tags_of(call, key)))
 
     def delete(self, call: Call, key: str, *, db: int = 0) -> object:
         """Even the deletion of a missing key revokes its lease, because the loader may have read an older source."""
-        _refuse_unless(db in DATABASES, "db")
+        _refuse_unless(db in DATABASES)
         self.leases.pop(key, None)
         existed = self._find(call, key) is not None
         if existed:
@@ -114,13 +116,15 @@ class CacheSpecification(Specification):
 
     def invalidate(self, call: Call, *, db: int = 0, prefix: str = "", tag: str = "") -> object:
         """A bound database drops only its copies, and nothing says which keys it has copied. Others delete the keys."""
-        _refuse_unless(bool(prefix) != bool(tag), "prefix")
-        _refuse_unless(db in DATABASES, "db")
+        _refuse_unless(bool(prefix) != bool(tag))
+        _refuse_unless(db in DATABASES)
 
         def matches(key: str, tags: Sequence[str]) -> bool:
             return key.startswith(prefix) if prefix else tag in tags
 
-        self.leases = {key: lease for key, lease in self.leases.items() if not matches(key, lease.tags)}
+        for key, lease in list(self.leases.items()):
+            if matches(key, [*lease.tags, *lease.old_tags]):
+                del self.leases[key]
         if self.mode in BOUND_MODES:
             return Between(0, sum(matches(key, ()) for key in self.values.keys() | self.unstored.keys()))
         matching = [key for key, value in self.values.items() if matches(key, value.tags)]
@@ -128,7 +132,7 @@ class CacheSpecification(Specification):
 
     def run(self, call: Call, *words: Any, db: int = 0) -> object:
         """Redis commands see the same keys. These few stand for the rest."""
-        _refuse_unless(words, "words")
+        _refuse_unless(words)
         match words:
             case "GET", key:
                 return self.get(call, key, db=db)
@@ -196,12 +200,11 @@ class CacheSpecification(Specification):
                                   reloaded in the     other callers       other callers
                                   background          get it meanwhile    wait
         """
-        _refuse_unless(ttl is None or ttl > 0, "ttl")
-        _refuse_unless(stale >= 0 and (ttl or not stale), "stale")
-        _refuse_unless(ahead == 0 or 0 < ahead < (ttl or 0), "ahead")
-        _refuse_unless(db in DATABASES, "db")
-        if tags and self.mode in BOUND_MODES:
-            raise Refused("INVALID_ARGUMENT")
+        _refuse_unless(ttl is None or ttl > 0)
+        _refuse_unless(stale >= 0 and (ttl or not stale))
+        _refuse_unless(ahead == 0 or 0 < ahead < (ttl or 0))
+        _refuse_unless(db in DATABASES)
+        _refuse_unless(not tags or self.mode not in BOUND_MODES)
         value = self._find(call, key)
         if value and not self._expires_within(call, value, stale + ahead):
             return {"runs_loader": False, "reply": value.data}
@@ -210,7 +213,7 @@ class CacheSpecification(Specification):
             return {"runs_loader": False, "reply": value.data if value else WAITS}
         if value is None and call.reply == {"runs_loader": False, "reply": WAITS}:
             return ANY  # The caller may only be slow. `keep_waiting` follows.
-        self.leases[key] = Lease(loader, ttl and ttl + stale, tags, call.start_s)
+        self.leases[key] = Lease(loader, ttl and ttl + stale, tags, value.tags if value else (), call.start_s)
         if value and ahead and not self._expires_within(call, value, stale):
             return {"runs_loader": True, "reply": value.data}
         return {"runs_loader": True, "reply": WAITS}
@@ -252,12 +255,12 @@ class CacheSpecification(Specification):
         jitter: float | None = None,
     ) -> object:
         """Omitted settings stay, except that a mode without a store clears the prefix. A refusal changes nothing."""
-        _refuse_unless(db in DATABASES, "db")
-        _refuse_unless(policy in (None, *POLICIES), "policy")
-        _refuse_unless(0 <= (max_memory or 0) <= 2**50, "max_memory")
-        _refuse_unless(write in (None, "none", "durable", *BOUND_MODES), "write")
-        _refuse_unless(0 <= (ttl or 0) <= 10**9, "ttl")
-        _refuse_unless(0 <= (jitter or 0) <= 1, "jitter")
+        _refuse_unless(db in DATABASES)
+        _refuse_unless(policy in (None, *POLICIES))
+        _refuse_unless(0 <= (max_memory or 0) <= 2**50)
+        _refuse_unless(write in (None, "none", "durable", *BOUND_MODES))
+        _refuse_unless(0 <= (ttl or 0) <= 10**9)
+        _refuse_unless(0 <= (jitter or 0) <= 1)
         changes = {
             "policy": policy,
             "bytes_max": max_memory,
@@ -268,11 +271,11 @@ class CacheSpecification(Specification):
         }
         settings = self.databases[db] | {name: setting for name, setting in changes.items() if setting is not None}
         prefix = settings["store"]
-        _refuse_unless(bool(prefix) == (settings["write"] in BOUND_MODES), "store")
-        _refuse_unless(len(prefix) <= STORE_PREFIX_CHARACTERS_MAX and not prefix.startswith(("~", "{")), "store")
+        _refuse_unless(bool(prefix) == (settings["write"] in BOUND_MODES))
+        _refuse_unless(len(prefix) <= STORE_PREFIX_CHARACTERS_MAX and not prefix.startswith(("~", "{")))
         taken = [other["store"] for number, other in self.databases.items() if number != db and other["store"]]
         overlaps = any(prefix.startswith(other) or other.startswith(prefix) for other in taken)
-        _refuse_unless(not prefix or not overlaps, "store")
+        _refuse_unless(not prefix or not overlaps)
         self.databases[db] = settings
         return Fields(**settings)
 
