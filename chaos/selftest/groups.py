@@ -26,7 +26,7 @@ from tenfold.chaos.selftest.experiment.forecast import CHECKING
 from tenfold.chaos.selftest.history import Header, HistoryError, Recorder, make_header, read_history
 from tenfold.chaos.selftest.progress import Notice, Phase, Setup
 from tenfold.chaos.selftest.report.groups_page import write_groups_reports
-from tenfold.chaos.selftest.service import scenarios_of
+from tenfold.chaos.selftest.service import load_service, services_of
 from tenfold.chaos.selftest.verdict import (
     CombinedResult,
     check_history,
@@ -78,7 +78,7 @@ def _deal(workloads: Sequence[str]) -> list[tuple[str, ...]]:
 
 def _faults_for(workloads: Sequence[str], faults: Sequence[str]) -> tuple[str, ...]:
     """Adapt the faults so that every guarantee of the workloads can have its occasion."""
-    unsuitable = ["clock"] if any(scenario.needs_true_clocks for scenario in scenarios_of(workloads)) else []
+    unsuitable = ["clock"] if any(load_service(name).needs_true_clocks for name in services_of(workloads)) else []
     needed = [name for guarantee in guarantees_of(workloads).values() for name in guarantee.faults.split(",")]
     allows_rounds = any(fault_named(name).rounds for name in faults)  # A running cluster does not.
     added = [name for name in needed if allows_rounds and fault_named(name).rounds]

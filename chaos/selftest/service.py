@@ -44,6 +44,8 @@ class Service(NamedTuple):
     """The further guarantee of its sequences, if it has a specification."""
     replaced_probes: Mapping[Guarantee, str] = MappingProxyType({})
     """The guarantees of probes that only stored histories have, with what a passed trial has observed."""
+    needs_true_clocks: bool = False
+    """Whether its timers follow the wall clock, so that the sequences cannot check them beside clock faults."""
 
 
 def load_service(name: str) -> Service:

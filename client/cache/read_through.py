@@ -143,7 +143,7 @@ class ReadThrough:
 
     async def get(self, request: LoadRequest) -> bytes:
         """Return a key's value, from the cache or from the loader, and start a background refresh if one is due."""
-        value, left_ms = await self._execute(request, READ)
+        value, left_ms = await self._execute(request, READ, *request.tags)
         if not request.lifetime.is_fresh(value, left_ms):
             with self._context.tasks.until_closed():
                 return await self._load_or_wait(request)

@@ -56,8 +56,6 @@ class Scenario(NamedTuple):
     observation: str = ""
     """What a successful trial shows. The evidence adds the number of trials."""
     trigger: OnFailover | InBackground | WholeRun = OnFailover()
-    needs_true_clocks: bool = False
-    """Whether the guarantee is not promised under faults of clocks."""
     needs_processes: str = ""
     """Why the simulator cannot run this scenario, if it cannot."""
     workloads: tuple[str, ...] = ()

@@ -45,5 +45,4 @@ class Stage:
         return self.recorder.now_ns() / 1e9
 
     def can_run(self, scenario: Scenario) -> bool:
-        lacks_processes = self.is_simulated and (scenario.needs_processes or scenario.guarantee.needs_processes)
-        return not lacks_processes and not (scenario.needs_true_clocks and self.has_clock_faults)
+        return not (self.is_simulated and (scenario.needs_processes or scenario.guarantee.needs_processes))

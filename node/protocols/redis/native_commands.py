@@ -54,7 +54,7 @@ def keys_of_gets(sub: SubRequest, request: CacheRequest) -> list[bytes]:
 
 def _is_read(args: list[bytes]) -> bool:
     match args:
-        case [commands.GET | commands.READ, _] | [commands.RENEW | commands.RELEASE, _, _]:
+        case [commands.GET, _] | [commands.READ, _, *_] | [commands.RENEW | commands.RELEASE, _, _]:
             return True
         case [commands.LEASE, _, _, _, *_]:
             return True
@@ -73,7 +73,7 @@ def _is_write(args: list[bytes]) -> bool:
 def as_redis_command(args: list[bytes]) -> list[bytes]:
     """Return the Redis command with the same effect, or for a lease the one whose right it needs."""
     match args:
-        case [commands.READ, key]:
+        case [commands.READ, key, *_]:
             return [b"GET", key]
         case [commands.DELETE, key]:
             return [b"DEL", key]

@@ -21,4 +21,4 @@ def test_every_workload_is_in_one_small_group_whose_faults_suit_its_guarantees()
         assert len(group.workloads) <= GROUP_SIZE_MAX and sum(load_spec(name).is_heavy for name in group.workloads) <= 1
         guarantees = guarantees_of(group.workloads)
         assert ("damage" in group.faults) == ("blob-repaired" in guarantees)
-        assert ("clock" in group.faults) == ("cache-expires" not in guarantees)
+        assert ("clock" in group.faults) == ("cache-conforms" not in guarantees)

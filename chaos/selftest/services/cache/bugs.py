@@ -60,7 +60,7 @@ async def cache_runs_half_a_transaction(database: Database, request: Request, pr
     )
 
 
-@plant(DurableKeyspace, "put", found_by="cache-expires")
+@plant(DurableKeyspace, "put", found_by="cache-conforms")
 def cache_expires_early(keyspace: DurableKeyspace, key: bytes, value: Value, expiry_ms: int | None = None) -> None:
     """A key of a durable database expires after a tenth of its TTL."""
     now_ms = keyspace.clock()
@@ -73,7 +73,7 @@ def cache_outlives_ttl(keyspace: Keyspace, key: bytes, value: Value, expiry_ms: 
     ORIGINAL_VOLATILE_PUT(keyspace, key, value, expiry_ms and expiry_ms + 3_600_000)
 
 
-@plant(WriteBuffer, "on_external_write", found_by="cache-invalidated")
+@plant(WriteBuffer, "on_external_write", found_by="cache-conforms")
 def cache_keeps_stale_copies(writes: WriteBuffer, key: bytes, index: int, *, is_expiry: bool = False) -> None:
     """A write to the key-value store does not invalidate the cached copy."""
 
@@ -89,7 +89,7 @@ def cache_ignores_overwrites(keyspace: Keyspace, key: bytes, value: bytes) -> bo
     return key in keyspace.data
 
 
-@plant(LoadLeases, "revoke", found_by="cache-load-current")
+@plant(LoadLeases, "revoke", found_by="cache-conforms")
 def cache_keeps_load_leases(leases: LoadLeases, *keys: bytes) -> None:
     """A write or a delete leaves the lease of a running load valid."""
 

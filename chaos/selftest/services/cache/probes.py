@@ -1,4 +1,4 @@
-"""The guarantees of the durable Redis database, of a bound one and of the cache, each with its probe.
+"""The guarantees of Redis databases that need a staged moment or a node's clock, each with its probe.
 
 A probe connects to each node's own Redis port. On the shared port, one node often accepts a whole burst of connections.
 """
@@ -24,7 +24,6 @@ from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.security.addresses import split_address
 
 DURABLE_DATABASE = 0
-BOUND_DATABASE = 1
 CONNECTIONS = 24
 """Gives each node of a usual cluster several writers."""
 PAIR_CONNECTIONS = 6
@@ -60,30 +59,20 @@ ATOMIC = cache_guarantee(
     "Both write pairs of keys while the leader fails, and a watched key changes.",
     bug="cache-runs-half-a-transaction",
 )
-EXPIRES = cache_guarantee(
-    "expires",
-    "A key of a durable database, such as a lock, expires, and not early.",
-    "A TTL spans a failover. It counts wall-clock time, so the run must have no clock faults.",
-    advice="use --faults kill without clock, which moves the time by which Redis keys expire",
-    bug="cache-expires-early",
-)
 VOLATILE_EXPIRES = cache_guarantee(
     "volatile-expires",
     "A key of the cache database expires when its TTL ends, by the clock of its node.",
     "Keys get a TTL from five commands at a new leader, and are read together with its clock until they are gone.",
     bug="cache-outlives-ttl",
 )
-INVALIDATED = cache_guarantee(
-    "invalidated",
-    "A bound database reads and writes through to the key-value store, where a write invalidates the cached copy.",
-    "A cached key is changed in the store before and after a failover.",
-    bug="cache-keeps-stale-copies",
-)
+EXPIRES = cache_guarantee("expires", "A key of a durable database, such as a lock, expires, and not early.", "")
+INVALIDATED = cache_guarantee("invalidated", "A write to the store invalidates a bound database's copy.", "")
+LOAD_CURRENT = cache_guarantee("load-current", "`load` stores no value whose key was deleted meanwhile.", "")
+"""The specification covers these three. Stored histories name them."""
 NOT_CHECKED = (
     "The elements of a blocking pop return if its reply cannot be written.",
     "A write-back database loses only writes that a dead or deposed leader had not replicated.",
     "Keyspace notifications and invalidations arrive across a failover. Only the workload `connected` checks that.",
-    "`load` calls its loader in one program at a time.",
 )
 
 PUSH_PAIR = b"redis.call('RPUSH', KEYS[1], ARGV[1]); redis.call('RPUSH', KEYS[2], ARGV[1])"
@@ -248,39 +237,6 @@ async def write_pairs(trial: Trial) -> None:
     expect(abs(half_written), 0, f"the number of half-written pairs in {first} and {second}")
 
 
-async def expire_keys(trial: Trial) -> None:
-    async def start(key: str, ttl_s: float) -> None:
-        await run_redis(trial, f"SET {key} held PX {ttl_s * 1000:.0f}")
-
-    async def has_expired(key: str) -> bool:
-        return await run_redis(trial, f"GET {key}") is None
-
-    await require_durable_database(trial)
-    await steps.check_timers(trial, "TTL", start, has_expired)
-
-
-async def change_cached_key(trial: Trial) -> None:
-    kv = trial.client.kv
-    settings = (await trial.client.cache.settings())[BOUND_DATABASE]
-    if settings.write != "through":
-        raise NoOccasion(f"database {BOUND_DATABASE} does not write through")
-    key = "{" + trial.new_name() + "}"
-
-    async def change_in_store(value: bytes) -> None:
-        await kv.put(settings.store + key, value)
-        expect(
-            await run_redis(trial, f"GET {key}", BOUND_DATABASE), value, f"after a write to the store, the cached {key}"
-        )
-
-    await trial.client.cache.run("SET", key, "cached", db=BOUND_DATABASE)
-    stored = await kv.get(settings.store + key)
-    expect(stored and stored.value, b"cached", f"after a write through the cache, the stored value of {key}")
-    await change_in_store(b"before")
-    await trial.fail_over()
-    await change_in_store(b"after")
-    await change_in_store(b"last")
-
-
 IN_DURABLE_SHARD = OnFailover(routing_key=durable_key_prefix(DURABLE_DATABASE))
 PROBES = (
     Scenario(
@@ -302,9 +258,7 @@ PROBES = (
         IN_DURABLE_SHARD._replace(needs_crash=True, needs_unconfirmed_writes=True),
     ),
     Scenario(ATOMIC, write_pairs, "no pair of keys was half written", IN_DURABLE_SHARD),
-    Scenario(EXPIRES, expire_keys, "keys expired, and none early", IN_DURABLE_SHARD, needs_true_clocks=True),
     Scenario(VOLATILE_EXPIRES, expire_cached_keys, "cached keys expired on time"),
-    Scenario(INVALIDATED, change_cached_key, "the cache followed each write to the store"),
     Scenario(
         DURABLE, write_during_slow_syncs, steps.WAITED_FOR_SYNCS, IN_DURABLE_SHARD._replace(moment=Moment.SLOW_SYNCS)
     ),

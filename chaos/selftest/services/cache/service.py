@@ -4,7 +4,7 @@ from tenfold.chaos.selftest.sequences.guarantee import conformance, transparency
 from tenfold.chaos.selftest.service import Service
 from tenfold.chaos.selftest.services.cache.journeys import JOURNEYS
 from tenfold.chaos.selftest.services.cache.native_probes import NATIVE_PROBES
-from tenfold.chaos.selftest.services.cache.probes import PROBES
+from tenfold.chaos.selftest.services.cache.probes import EXPIRES, INVALIDATED, LOAD_CURRENT, PROBES
 
 SERVICE = Service(
     "cache",
@@ -19,4 +19,10 @@ SERVICE = Service(
         "current": "invalidated load-current retry-safe",
         "coherent": "invalidated writes-back",
     },
+    replaced_probes={
+        EXPIRES: "keys expired, and none early",
+        INVALIDATED: "the cache followed each write to the store",
+        LOAD_CURRENT: "no load stored its value over a delete",
+    },
+    needs_true_clocks=True,
 )

@@ -111,7 +111,7 @@ class CacheSpecification(Specification):
         self.leases.pop(key, None)
         existed = self._find(call, key) is not None
         if existed:
-            self._write(key, Value(None, call.start_timer(WRITE_BACK_S)))
+            self._drop(call, key)
         return existed
 
     def invalidate(self, call: Call, *, db: int = 0, prefix: str = "", tag: str = "") -> object:
@@ -159,10 +159,12 @@ class CacheSpecification(Specification):
     # The store of a bound database, as `client.kv` sees it under the database's prefix
 
     def get_from_store(self, call: Call, key: str) -> object:
-        """Only write-back lets the store lag behind the cache."""
+        """Only write-back lets the store lag behind the cache. A copy may outlast an expiry by the timer's margin."""
         self._write_back(call, key)
-        value = self._unless_expired(call, self.values.get(key))
-        return value and Fields(value=value.data, ttl=self._time_left(call, value))
+        value = self.values.get(key)
+        if value is None or self._expires_within(call, value, 0):
+            return None
+        return Fields(value=value.data, ttl=self._time_left(call, value))
 
     def put_in_store(self, call: Call, key: str, value: bytes, *, ttl: float | None = None) -> object:
         """The cache follows at once. The database's default TTL does not apply."""
@@ -313,14 +315,22 @@ class CacheSpecification(Specification):
         else:
             self.values[key] = value
 
+    def _drop(self, call: Call, key: str) -> None:
+        """Remove a key, and leave its lease alone. An expiry reaches the store as any deletion does."""
+        if self.mode == "back":
+            self.unstored.setdefault(key, []).append(Value(None, call.start_timer(WRITE_BACK_S)))
+        else:
+            del self.values[key]
+
     def _find(self, call: Call, key: str) -> Value | None:
-        """Return what the cache has for a key. Expiry and eviction leave the key's lease alone."""
+        """Return what the cache has for a key."""
         self._write_back(call, key)
-        value = self._unless_expired(call, self.unstored[key][-1] if key in self.unstored else self.values.get(key))
-        if value and self.mode == "none" and self._is_forgotten(call, key, value):
-            value = None
-        if value is None and self.mode not in BOUND_MODES:
-            self.values.pop(key, None)
+        value = self.unstored[key][-1] if key in self.unstored else self.values.get(key)
+        if value is None or value.data is None:
+            return None
+        if self._expires_within(call, value, 0) or (self.mode == "none" and self._is_forgotten(call, key, value)):
+            self._drop(call, key)
+            return None
         return value
 
     def _tags_of(self, call: Call, key: str) -> Sequence[str]:
@@ -338,16 +348,12 @@ class CacheSpecification(Specification):
         writes = self.unstored.pop(key, [])
         if count := writes and call.either(range(len(writes) + 1)):
             self.values[key], writes = writes[count - 1], writes[count:]
+            if self.values[key].data is None:
+                del self.values[key]
         if writes and not self._fails_over(call, writes[0].age.start_s, f"a write of {key} was lost"):
             self.unstored[key] = writes
             if call.is_overdue(writes[0].age):
                 self._note_excuse(call, writes[0].age.start_s, f"a write of {key} was not written back in time")
-
-    def _unless_expired(self, call: Call, value: Value | None) -> Value | None:
-        """An expired value never returns."""
-        if value and value.data is not None and self._expires_within(call, value, 0):
-            value.data = None
-        return None if value is None or value.data is None else value
 
     def _expires_within(self, call: Call, value: Value, seconds: float) -> bool:
         left = self._time_left(call, value)

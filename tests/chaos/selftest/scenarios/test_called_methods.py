@@ -77,9 +77,9 @@ def test_every_public_method_is_called_or_excluded_with_a_reason(service, monkey
     async def run_tables(journey):
         side = Side(journey.client, is_twin=True, conditions=dice.Conditions(is_simulated=True))
         for table in load_tables([service]):
-            await table.prepare(side)
+            shared = await table.prepare(side)
             for number in range(1, 1 + SEQUENCES.get(service, 1)):
-                await run_every_operation(table, side, number)
+                await run_every_operation(table, side, number, shared)
 
     called = set()
     methods = list(public_methods(service))

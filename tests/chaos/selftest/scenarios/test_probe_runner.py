@@ -32,17 +32,10 @@ async def test_a_repeated_failover_runs_only_the_probes_that_missed_their_occasi
     assert (timely.function.await_count, late.function.await_count) == (1, 2)
 
 
-@pytest.mark.parametrize(
-    ("need", "obstacle"),
-    [
-        ({"needs_true_clocks": True}, {"has_clock_faults": True}),
-        ({"needs_processes": "Files."}, {"is_simulated": True}),
-    ],
-)
-def test_a_scenario_runs_only_on_a_stage_that_meets_its_needs(need, obstacle):
-    probes = [Scenario(MOVED_ONCE, AsyncMock(), **need)]
+def test_a_scenario_runs_only_on_a_stage_that_meets_its_needs():
+    probes = [Scenario(MOVED_ONCE, AsyncMock(), needs_processes="Files.")]
     assert ScenarioRunner(mock_stage(), probes).failovers is not None
-    assert ScenarioRunner(mock_stage(**obstacle), probes).failovers is None
+    assert ScenarioRunner(mock_stage(is_simulated=True), probes).failovers is None
 
 
 @pytest.mark.parametrize(("error", "ends_the_run"), [(TimeoutError(), False), (PermissionError(), True)])

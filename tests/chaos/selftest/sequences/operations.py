@@ -32,9 +32,9 @@ def public_methods(service):
     return {name: method for name, method in methods.items() if getattr(method, "__name__", "") == name}
 
 
-async def run_every_operation(table, side, number):
+async def run_every_operation(table, side, number, shared=None):
     draws = dice.Dice(f"{table.name}/{number}", side.conditions)
-    objects = table(side, number)
+    objects = table(side, number, shared)
     operations = table.operations()
     roles = [Role.FILLS, Role.READS, Role.CHANGES, Role.DRAINS]
     ordered = sorted(operations.values(), key=lambda entry: (roles.index(entry.role), -entry.weight))

@@ -6,6 +6,7 @@ import pytest
 
 from tenfold.chaos.selftest.sequences.conformance import Conformance, Difference, Request
 from tenfold.chaos.selftest.sequences.leaders import POLL_S, Leaders
+from tenfold.chaos.selftest.services.cache.specification import CacheSpecification
 from tenfold.chaos.selftest.services.kv.specification import KeysSpecification
 from tenfold.chaos.selftest.specification import Call
 from tenfold.proto.gen.node_pb2 import ReplicaStatus
@@ -103,3 +104,23 @@ def test_only_a_leader_that_answers_and_commits_makes_time_count(pause_s, status
         now_s = number * pause_s
         leaders.note(ReplicaStatus(shard=1, **status(number)))
     assert leaders.led_s([1], 0, now_s) == pytest.approx(16 * POLL_S if has_led else 0)
+
+
+@pytest.mark.parametrize(
+    ("terms", "is_allowed"),
+    [(lambda step: [1], False), (lambda step: [1 + (step > 8)], True), (lambda step: [1, 2][: 1 + (step > 8)], True)],
+    ids=["one-leader", "failover", "deposed-leader-still-answers"],
+)
+def test_a_cache_may_forget_a_value_only_if_its_shard_may_have_changed_leader(terms, is_allowed):
+    now_s = 0
+    leaders = Leaders(lambda: now_s)
+    for step in range(20):
+        now_s = step * POLL_S
+        for term in terms(step):
+            leaders.note(ReplicaStatus(shard=1, term=term))
+    conformance = Conformance(CacheSpecification(0, {0: {"write": "none", "bytes_max": 0, "ttl_ms": 0, "jitter": 0}}))
+    check(conformance, "put", KEY, b"1", reply=None, at=(2, 2))
+    check(conformance, "get", KEY, reply=None, at=(3, 3))
+    later = Call(now_s, now_s, has_kept_leaders=lambda since, until: leaders.has_kept_leaders([1], since, until))
+    with outcome(is_allowed):
+        conformance.check(Request("get", [KEY], {}), later)

@@ -58,8 +58,10 @@ async def used_names(service, client, monkeypatch):
         for name, method in public_methods(service).items():
             patch.setattr(CLASSES[service][0], name, spy_on(method, used))
         for table in load_tables([service]):
-            await table.prepare(side)
-            await asyncio.gather(*(run_every_operation(table, side, number) for number in range(1, SEQUENCES + 1)))
+            shared = await table.prepare(side)
+            await asyncio.gather(
+                *(run_every_operation(table, side, number, shared) for number in range(1, SEQUENCES + 1))
+            )
     return used
 
 
