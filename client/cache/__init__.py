@@ -251,8 +251,10 @@ class Cache(BoundToProcess):
 
         The value expires after `ttl` seconds. For another `stale` seconds, callers get the old value instead of waiting
         for the one that reloads it. A read in the last `ahead` seconds of the TTL returns immediately and refreshes the
-        value in the background. `tags` is a list of labels for `invalidate`. A database that is bound to the key-value
-        store refuses them.
+        value in the background. Pass the same `stale` in every `load` of a key. `get` also returns a stale value.
+
+        `tags` is a list of labels for `invalidate`. The key keeps them until it is removed or gets others, even if it
+        is overwritten. A database that is bound to the key-value store refuses them.
         """
         lifetime = Lifetime(
             None if ttl is None else to_milliseconds(ttl, "ttl", low_ms=1),

@@ -22,7 +22,6 @@ only make a timer run longer."""
 TIMING_SLACK_S = 0.005
 """The tolerance of every comparison of times, which the nodes round to milliseconds."""
 SHORT_TIMER_S = 1.0
-SPANNING_TIMER_S = 6.0
 ENDLESS_S = 3000.0
 """Longer than any trial, and shorter than the largest jump of a wall clock."""
 WRITE_PAUSE_S = 0.02
@@ -63,38 +62,6 @@ async def observe_timer(
     elapsed_s = trial.now_s() - started_at
     if elapsed_s < clock_ratio * seconds - TIMING_SLACK_S:
         raise Violated(f"{subject} ended within {elapsed_s:.2f} s")
-
-
-async def check_timers(
-    trial: Trial,
-    noun: str,
-    start: Callable[[str, float], Awaitable[object]],
-    has_ended: Callable[[str], Awaitable[bool]],
-) -> None:
-    """Check that timers such as TTLs end, and never early. `start` takes a name and a number of seconds.
-
-    One timer ends around the failover, and one must outlast it. The outage could hide that the first ended early, so a
-    third runs under the new leader.
-    """
-
-    async def observe(name: str, seconds: float, started_at: float) -> None:
-        await observe_timer(
-            trial, f"the {noun} of {seconds:g} s of {name}", seconds, started_at, lambda: has_ended(name)
-        )
-
-    endless, spanning, short = (trial.new_name() for _ in range(3))
-    await start(endless, ENDLESS_S)
-    started_at = trial.now_s()
-    await start(spanning, SPANNING_TIMER_S)
-    await run_together([observe(spanning, SPANNING_TIMER_S, started_at), trial.fail_over()])
-    has_spanned_fault = trial.fault_time < started_at + SPANNING_TIMER_S
-    started_at = trial.now_s()
-    await start(short, SHORT_TIMER_S)
-    await observe(short, SHORT_TIMER_S, started_at)
-    if await has_ended(endless):
-        raise Violated(f"the {noun} of {ENDLESS_S:g} s of {endless} had ended right after a failover")
-    if not has_spanned_fault:
-        raise NoOccasion(f"the {noun} had ended before the fault")
 
 
 async def write_through_failover(trial: Trial, writers: Sequence[Write], pause_s: float = WRITE_PAUSE_S) -> list[str]:

@@ -325,6 +325,7 @@ class CacheSpecification(Specification):
     def _find(self, call: Call, key: str) -> Value | None:
         """Return what the cache has for a key."""
         self._write_back(call, key)
+        self._lose_unstored(call, key)
         value = self.unstored[key][-1] if key in self.unstored else self.values.get(key)
         if value is None or value.data is None:
             return None
@@ -344,16 +345,24 @@ class CacheSpecification(Specification):
         return self._fails_over(call, value.age.start_s, f"{key} was forgotten")
 
     def _write_back(self, call: Call, key: str) -> None:
-        """Store some of a key's oldest writes. Only a failover can lose the rest, or delay them."""
+        """Store some of a key's oldest writes. Only a failover can delay the rest."""
         writes = self.unstored.pop(key, [])
         if count := writes and call.either(range(len(writes) + 1)):
             self.values[key], writes = writes[count - 1], writes[count:]
             if self.values[key].data is None:
                 del self.values[key]
-        if writes and not self._fails_over(call, writes[0].age.start_s, f"a write of {key} was lost"):
+        if writes and (key in self.values or any(write.data is not None for write in writes)):
             self.unstored[key] = writes
             if call.is_overdue(writes[0].age):
                 self._note_excuse(call, writes[0].age.start_s, f"a write of {key} was not written back in time")
+
+    def _lose_unstored(self, call: Call, key: str) -> None:
+        """A failover may lose the writes that are not stored yet. That matters unless the key is missing either way."""
+        writes = self.unstored.get(key)
+        if not writes or (key not in self.values and writes[-1].data is None):
+            return
+        if self._fails_over(call, writes[0].age.start_s, f"a write of {key} was lost"):
+            del self.unstored[key]
 
     def _expires_within(self, call: Call, value: Value, seconds: float) -> bool:
         left = self._time_left(call, value)
