@@ -127,7 +127,7 @@ def nearest(allowed: Any, actual: Any) -> Any:
     if isinstance(allowed, list | tuple):
         items = iter(actual if isinstance(actual, list) else ())
         return [nearest(part, next(items, None)) for part in allowed]
-    return allowed
+    return actual if actual == allowed else allowed  # A report must not show 0 and 0.0 as the difference.
 
 
 @dataclass

@@ -34,4 +34,5 @@ def test_the_overlaps_name_existing_guarantees():
         for first, others in load_service(service).overlaps.items()
         for name in (first, *others.split())
     }
-    assert names <= guarantees_of([*CORE_SERVICES, "redis"]).keys()
+    replaced = {old.full_name("") for service in CORE_SERVICES for old in load_service(service).replaced_probes}
+    assert names - replaced <= guarantees_of([*CORE_SERVICES, "redis"]).keys()

@@ -15,5 +15,5 @@ SERVICE = Service(
         "never-early": "renewed exclusive",
         "exclusive": "fenced",
     },
-    conformance=conformance("lock", bug="fences-at-home-take-any"),
+    conformance=conformance("lock", bug="waiters-cannot-withdraw"),
 )

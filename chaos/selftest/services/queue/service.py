@@ -12,8 +12,10 @@ SERVICE = Service(
     transparency=transparency("queue", "queues", bug="queues-keep-ids-in-memory"),
     sidecars=("queue", "txn"),
     overlaps={
-        "durable": "dead-letters moved-once retention",
-        "not-repeated": "moved-once",
+        "durable": "dead-letters moved-once redelivered delayed retention",
+        "not-repeated": "sent-once moved-once",
+        "exclusive": "in-flight redelivered result-once",
+        "in-flight": "redelivered",
         "dead-letters": "moved-once",
     },
     conformance=conformance("queue", bug="queues-ignore-delays"),
