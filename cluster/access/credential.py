@@ -2,6 +2,24 @@
 
 Code that serves a request holds a `Credential | None`. None stands for the cluster's owner or a node, which may do
 everything, so their requests need no check beyond the test for None.
+
+Each protocol finds the names in a request, and turns PermissionDenied into its own error:
+
+    protocol           where it finds the names                                    error
+    native             in the body of each sub-request                             PermissionDenied
+    typed gRPC         in a table of methods                                       PERMISSION_DENIED
+    S3                 in the URL; handlers add copy sources and deleted keys      AccessDenied
+    SQS, SNS           in the parameters                                           AccessDenied, AuthorizationError
+    DynamoDB, Kinesis  in the parameters                                           AccessDeniedException
+    Cloud Storage      in the call's bucket, object and sources                    403 forbidden
+    Redis              by the key finders that also route a command                NOPERM
+    Kafka              in the decoded request                                      TOPIC_AUTHORIZATION_FAILED and others
+    Elasticsearch      wherever a pattern, an alias or a cursor is resolved        403 security_exception
+    Memcached          in the parsed request                                       CLIENT_ERROR
+    Bolt               the transaction's graph, or the one that it drops           Neo.ClientError.Security.Forbidden
+    MongoDB            in each command's handler, also for joins and views         Unauthorized
+    ZooKeeper          in each path of a request                                   NoAuth
+    Cassandra          in the parsed statements, at each execution                 Unauthorized
 """
 
 from collections.abc import Callable, Iterable, Iterator

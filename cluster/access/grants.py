@@ -1,4 +1,22 @@
-"""A grant gives a right on the names of a service that start with a prefix. Its text is `RIGHT:SERVICE[:PREFIX]`."""
+"""A grant gives a right on the names of a service that start with a prefix. Its text is `RIGHT:SERVICE[:PREFIX]`.
+
+Each protocol's `protocol.json` has the right of each of its operations. In summary:
+
+    service    read                         write                        admin
+    kv         get, scan, watch             put, delete
+    lock       inspect, watch               acquire, release, fence      force a release
+    queue      describe, peek               send, publish, receive, ack  create, configure, purge, redrive, subscribe
+    stream     fetch, join a group, commit  produce                      create, configure, delete
+    blob       get, list                    put, copy, delete            create, configure and delete a bucket
+    cache      reading commands, subscribe  other commands, publish      CLIENT LIST, CLIENT KILL, CONFIG, FUNCTION
+    items      get, query, scan, streams    put, update, delete          create, change and delete a table
+    search     get, search                  index, update, delete        mappings, settings, aliases, delete an index
+    graph      queries that only read       queries that write           indexes, constraints, DROP DATABASE
+    mongodb    find, aggregate, list        insert, update, delete       collections, views, indexes, databases
+    zookeeper  read, list, watch            create, set, delete          setACL
+    cassandra  SELECT, DESCRIBE             INSERT, UPDATE, DELETE       CREATE, ALTER, DROP, TRUNCATE
+    edge       status, metrics              purge                        read and change the configuration
+"""
 
 import re
 from collections.abc import Mapping

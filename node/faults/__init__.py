@@ -1,1 +1,1 @@
-"""The fault table, infrastructure faults and the request pipeline. See docs/internals/{faults,request-pipeline}.md."""
+"""The fault table, infrastructure faults and the request pipeline. See docs/internals/{faults,protocols}.md."""

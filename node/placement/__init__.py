@@ -9,4 +9,18 @@
 See docs/internals/placement.md.
 
 A shard's row is its `Shard` message in the map, which lists its replicas.
+
+Some rules about failures look alike, and are separate for a reason:
+
+- Heartbeats are padded, and a stuck leader resigns. The first needs no write, and the second no particular cause.
+- The release of clients, the Postgres proxy and `tenfold proxy` all end sessions. They read the same state, but the
+  second also acts if no node serves, and the third if the host has vanished.
+- A late renewal is copied, and that of a lock is also hedged. The copy overtakes a large message, and the hedge finds a
+  new leader.
+- Calls travel in pieces, but uploads and late renewals have connections of their own, because a piece cannot overtake
+  data that TCP has already buffered.
+- Client tracking in Redis has fixed timeouts, because they bound a write's delay whatever the election timeout is.
+- Raft, the watchdog and clients each detect their own pauses, because they run in a pure state machine, on another
+  thread and in other processes.
+- Moves, leaderships and clients each avoid nodes, because each remembers the failure of its own work.
 """

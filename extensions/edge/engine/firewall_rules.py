@@ -4,6 +4,10 @@ The service behind the gateway may read a request in several ways, each of which
 split and decoded differently (see `paths`), a header may be repeated or spelled with underscores, and another header
 may override the method. A rule that denies applies if any reading matches it, and a rule that allows only if all of
 them do. No spelling of a request can therefore gain access.
+
+A `deny` rule also matches each element of a header's list. An `allow` rule matches whole lines, so its `*` can stand
+for further elements: `red*` allows `red, blue`. The methods in X-HTTP-Method-Override, X-HTTP-Method and
+X-Method-Override count as readings.
 """
 
 from collections import defaultdict

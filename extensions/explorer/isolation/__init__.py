@@ -13,4 +13,24 @@ cluster, moves into a network namespace that has only loopback:
 3. The second start finds a `Namespace` in its environment, and continues. Its cluster serves the standard ports.
 
 The only ways out lead to the servers that the user has named, such as a dependency's upstream. `relay.py` serves them.
+
+Inside the namespace, `sudo` does not work, and other users' files seem to belong to `nobody`, unless the user is root.
+Each worker of xdist has a namespace and a cluster of its own. With `--jobs` above 1, with `--against`, or with an
+upstream on a standard port, the cluster does not have the standard ports, so the program must use the variables.
+
+Isolation is impossible, and the command stops, in these cases besides a refusal of the kernel:
+
+- `chaos test` uses a running cluster. Let it start a fresh one.
+- The marker `tenfold_explore` is used alone with xdist. Add `--tenfold-isolate`.
+- Another program calls `pytest.main`, as some editors do. Use `tenfold pytest`.
+
+The limits are these:
+
+- A server on another port, or one that starts later, is not noticed. With `--isolate`, it is out of reach anyway.
+- Installed pytest plugins, and those of `-p`, are imported before the check. With the marker alone, so are the test
+  modules, and what they send on import reaches the host's server.
+- If a server creates its socket again in a shared folder such as /tmp, the socket is covered when inotify reports it.
+  A connection within those milliseconds gets through.
+- Root without CAP_SYS_ADMIN, as in a rootless container, is the only user in its namespace. Postgres refuses to run as
+  root, so it is not available there.
 """

@@ -7,6 +7,11 @@ The *key* of a value is a byte string that sorts as the value does. An index con
 inverts those of descending fields. A *point* is the key of a value that `$eq` or `$in` asks for. An index is *multikey*
 once it has held an array, which has a key per element. `check_work` raises MongoError if planning takes too much CPU
 time.
+
+The fields that follow the restricted ones provide the sort order, also after an array field or an `$in` of up to 200
+values. A partial index is used if the query implies its filter. An index serves conditions on strings, and sorts, only
+under its own collation. An `$or` uses an index for each branch if they select up to about 1,000 keys together, and
+otherwise reads the whole collection.
 """
 
 from collections.abc import Iterator, Sequence

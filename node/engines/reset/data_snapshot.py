@@ -1,6 +1,10 @@
 """A snapshot of all data of a one-node cluster, kept in the node's memory. See docs/internals/backup.md.
 
 A restore is a reset with one more step, which writes the saved rows back with ordinary log entries.
+
+Keys keep their versions. Kafka's sequence numbers are left out, because a connected producer has moved on. Chunk files
+are pinned until the snapshot is discarded. After a restore, all search documents are searchable, even those that had
+not been refreshed, and ZooKeeper's watches have seen only the deletion.
 """
 
 import asyncio

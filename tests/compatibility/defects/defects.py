@@ -1,6 +1,21 @@
 """Defects that a lost reply causes in libraries: `python defects.py NAME` runs one, and the name `check` judges it.
 
 Each returns what is wrong, or nothing. It works on a name of its own, so runs can share a server that is never emptied.
+
+    name                 library                  lost reply  result
+    transaction          redis-py 8.2.1           EXEC        The transaction commits a second time.
+    redis_py_lock        redis-py 8.2.1           SET NX      The acquire is refused by its own first attempt.
+    python_redis_lock    python-redis-lock 4.0.1  SET NX      The same.
+    walrus_lock          walrus 0.9.8             EVALSHA     The same.
+    cache_add            cachelib 0.17.2          SETNX       The entry never expires.
+    queue_compact        rq 3.1.0                 LPOP        A job is dropped silently.
+    unique_job           rq 3.1.0                 EVALSHA     The job is refused as a duplicate of itself.
+    arq_enqueue          arq 0.26.1               EXEC        The same.
+    procrastinate_defer  procrastinate f099a753   SELECT      A job is deferred twice.
+    delta_append         deltalake 1.7.0          PutObject   An append is committed twice. Version 1.8.0 has fixed it.
+
+They were confirmed on Redis 7.0.15, Postgres 15.18 and MinIO 2025-01-20. To repeat one, pass its file to
+`tenfold chaos replay` with `--against`, and name an interpreter that has the library in `PYTHON`.
 """
 
 import asyncio

@@ -1,6 +1,24 @@
 """Races that their projects have published and fixed, on the last affected version and on the first fixed one.
 
 The packages do not contain tests that can run by themselves, so public_races/ has a small host project for each.
+
+Ten such races were explored, of which the tests here repeat those of the second to fourth project. The rules of the
+search were improved on these very cases, so they show what can be found, and not how often.
+
+    project                    affected, fixed    requests                        result on the affected version
+    healthchecks               4.3, 1d8e6187      rename a check; ping it         finding: lost update
+                               3.0, 3.0.1         update a check; delete it       finding: the deleted row returns
+                               3.0, 3.0.1         delete a check twice            warning: 500
+    django-oidc-provider #410  0.8.0, 0.8.1       exchange one code twice         finding: two tokens
+    django-oscar #4594         4.1, 4.2           two orders in opposite order    finding: deadlock
+    django-oscar #4457         3.2.6, 4.0         register twice                  finding: two users, and a 500
+    Wagtail #11016             5.1.3, 5.2         an editor's first save, twice   warning: 500
+    CTFd #3097                 3.8.6, 3.8.7       the last allowed attempt twice  finding: both count
+    better-auth #9572          1.6.10, 1.6.11     one link twice                  finding: two sessions
+    Saleor #17375              3.20.74, 3.20.75   two `updateMetadata`            finding: lost update
+
+Most of the requests came from tests that were written or adapted for the purpose. No fixed version shows its race,
+except that Oscar 4.0 still creates the second user.
 """
 
 import pytest
