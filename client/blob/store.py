@@ -33,7 +33,7 @@ from tenfold.client.blob.state import (
 from tenfold.client.core.arguments import as_bytes, as_int, as_text, to_milliseconds
 from tenfold.client.core.endpoints import find_variables
 from tenfold.client.core.fencing import Fenced, parse_fences
-from tenfold.client.core.iteration import Iteration
+from tenfold.client.core.iteration import PagedIteration
 from tenfold.client.stream.topics import Topics
 from tenfold.cluster import extensions
 from tenfold.cluster.errors import Code, TenfoldError, invalid, partly_applied
@@ -385,11 +385,11 @@ class BlobStore(FileTransfers):
         returned as one entry whose `size` is None. With `versions`, all versions of each key are returned, newest
         first.
         """
-        return Iteration(self.context, self._scan(bucket, prefix, delimiter, after, versions, limit), deadline_s)
+        return PagedIteration(self.context, self._scan(bucket, prefix, delimiter, after, versions, limit), deadline_s)
 
     async def _scan(
         self, bucket: str, prefix: str, delimiter: str, after: str, versions: bool, limit: int | None
-    ) -> AsyncGenerator[Object]:
+    ) -> AsyncGenerator[Sequence[Object]]:
         filters = {"prefix": prefix, "delimiter": delimiter, "versions": versions}
         after_age = 0  # An `age` orders the versions of one key. With `after`, it is the cursor of the listing.
         remaining = limit
@@ -398,8 +398,7 @@ class BlobStore(FileTransfers):
             page = await self.run_query(
                 BlobQuery.LIST, bucket, **filters, after=after, after_age=after_age, count=count
             )
-            for record in page.objects:
-                yield object_from_record(record, versions=versions)
+            yield [object_from_record(record, versions=versions) for record in page.objects]
             if not page.more:
                 return
             after = page.objects[-1].key
@@ -423,7 +422,8 @@ class BlobStore(FileTransfers):
         returned as one entry whose `size` is None.
         """
         with self.context.within(deadline_s):
-            return [entry async for entry in self._scan(bucket, prefix, delimiter, after, versions=False, limit=limit)]
+            pages = self._scan(bucket, prefix, delimiter, after, versions=False, limit=limit)
+            return [entry async for page in pages for entry in page]
 
     async def copy(
         self, bucket: str, key: str, to_bucket: str, to_key: str, *, deadline_s: float | None = None

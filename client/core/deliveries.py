@@ -15,17 +15,25 @@ A delivery that nobody enters would block its item for ever. It is therefore rel
 The *backlog* of a loop or a consumer consists of its unsettled deliveries and all older ones of the client, because
 several consumers may share a pool of workers. It *moves* if one of them is being processed, or is settled.
 
+A blocking loop would spend most of its time on hand-overs between its thread and the event loop. If the source allows
+it, the only loop of a consumer therefore *reads ahead*: further deliveries are made ready for its thread, and those
+that were processed are settled together. That ends after READ_AHEAD_S, or before anything else happens to the consumer.
+The deliveries that were not taken then go back to the source.
+
 A `Delivery` may be used in any thread. All other state belongs to the client's event loop.
 """
 
 import asyncio
 import logging
+from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import suppress
 from enum import Enum, auto
+from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
+from tenfold.client.core.read_ahead import ReadsAhead, pop_untaken
 from tenfold.client.core.tasks import Cleanup, Tasks, closed_error
 from tenfold.cluster.errors import TenfoldError, invalid
 
@@ -37,6 +45,7 @@ WARNING_S = 60.0
 """A loop logs a warning once it has waited this long for blocks that do not end."""
 CHECK_INTERVAL_S = 0.5
 """The longest step of a source's wait while there are unsettled deliveries."""
+READ_AHEAD_S = 0.05
 
 _FORM = "write `for delivery in consumer:` and `with delivery as item:`, or with Client `async for` and `async with`"
 
@@ -84,18 +93,21 @@ class Source(NamedTuple):
     """Called when the last loop has ended, but a delivery keeps the source open."""
     survives_cancellation: bool = True
     """Whether `wait` may be called again after it was cancelled. Otherwise the source is closed and opened again."""
+    offers_valid_until: Callable[[], float] | None = None
+    """Returns the loop's time up to which an offer may still be delivered. Without it, no loop reads ahead."""
 
 
 class _LoopState:
     """What a consumer knows about a loop. It outlives the iterator, whose end it must not delay."""
 
-    __slots__ = ("has_dropped_delivery", "has_ended", "is_stopping", "newest", "wait")
+    __slots__ = ("has_dropped_delivery", "has_ended", "is_stopping", "newest", "ready", "wait")
 
     def __init__(self) -> None:
         self.has_dropped_delivery = False
         self.has_ended = False
         self.is_stopping = False
         self.newest = 0  # the number of its latest delivery
+        self.ready: deque[Delivery[Any]] = deque()  # read ahead; its thread takes them from the left
         self.wait: asyncio.Timeout | None = None  # of the request that is waiting
 
 
@@ -216,6 +228,9 @@ class Deliveries:
         self._turn = asyncio.Lock()  # One loop at a time waits for the source.
         self._settlement = asyncio.Event()  # set if a delivery was settled during the current step of the wait
         self._orphan_timers: dict[_LoopState, asyncio.TimerHandle] = {}  # of the ended loops that have deliveries
+        self._calls: deque[Callable[[], object]] = deque()  # from other threads, for the event loop
+        self._read_ahead_timer: asyncio.TimerHandle | None = None  # set while a loop reads ahead
+        self._processed: deque[_Unsettled] = deque()  # by other threads, but not yet settled
 
     def loop[T](self, poll: Callable[[], Offer[T] | None]) -> AsyncGenerator[Delivery[T]]:
         """Return a new loop. `poll` takes the source's next item if one is ready, and is called only if it is open."""
@@ -223,6 +238,7 @@ class Deliveries:
 
     def stop(self) -> None:
         """End the running loops, or else the next one, at their next request. Their deliveries stay valid."""
+        self._end_read_ahead()
         self._stops_next_loop = not self._loops
         for loop in self._loops:
             loop.is_stopping = True
@@ -246,6 +262,8 @@ class Deliveries:
         if self._tasks.is_closing:
             raise closed_error()
         self._tasks.require_loop()
+        if self._read_ahead_timer is not None:
+            self._end_read_ahead()
         if loop not in self._loops:
             self._loops[loop] = None
             loop.is_stopping, self._stops_next_loop = self._stops_next_loop, False
@@ -253,6 +271,9 @@ class Deliveries:
             self.end_loop(loop)
             await self._wait_if_closing()
             raise StopAsyncIteration
+        return self._deliver(loop, offer)
+
+    def _deliver[T](self, loop: _LoopState, offer: Offer[T]) -> Delivery[T]:
         unsettled = _Unsettled(loop, offer.on_settled)
         self._unsettled[unsettled] = self._tasks.unsettled_deliveries[unsettled] = None
         return Delivery(self, offer.item, unsettled)
@@ -337,18 +358,68 @@ class Deliveries:
         self._cleanup, self._is_open = self._tasks.cleanup(self._close_source), True
         return Status.ACTIVE
 
+    # -- reading ahead -------------------------------------------------------------------------------------------------
+
+    def read_ahead[T](self, loop: _LoopState, poll: Callable[[], Offer[T] | None]) -> None:
+        """Make the deliveries that need no wait ready for a loop's thread, unless another loop may want them."""
+        self._end_read_ahead()
+        valid_until = self._source.offers_valid_until
+        if valid_until is None or not self._is_open or loop.is_stopping or list(self._loops) != [loop]:
+            return
+        event_loop = asyncio.get_running_loop()
+        ends_at = min(valid_until(), event_loop.time() + READ_AHEAD_S)
+        self._read_ahead_timer = event_loop.call_at(ends_at, self._end_read_ahead)
+        while len(self._unsettled) < self._unsettled_max and (offer := poll()):
+            loop.ready.append(self._deliver(loop, offer))
+
+    def take_ready(self, loop: _LoopState) -> Delivery[Any] | None:
+        """Return a delivery that was read ahead, unless the event loop has to act first. Safe in any thread."""
+        timer, tasks = self._read_ahead_timer, self._tasks
+        if timer is None or self._calls or tasks.is_closing or tasks.owner_loop is None:
+            return None
+        try:  # The timer itself may be late, as after a pause of the process.
+            return loop.ready.popleft() if tasks.owner_loop.time() < timer.when() else None
+        except IndexError:
+            return None
+
+    def interrupt_read_ahead(self) -> None:
+        """Let no thread take another delivery before the event loop has caught up. Safe in a signal handler."""
+        self.call_soon(self._end_read_ahead)
+
+    def _end_read_ahead(self) -> None:
+        """Settle what other threads have processed, and return the deliveries that were not taken to the source."""
+        timer, self._read_ahead_timer = self._read_ahead_timer, None
+        while self._processed:
+            self.settle(self._processed.popleft(), Outcome.PROCESSED)
+        if timer is not None:
+            timer.cancel()
+            for loop in self._loops:
+                for delivery in pop_untaken(loop.ready):
+                    delivery._unsettled.claim()
+                    self.settle(delivery._unsettled, Outcome.NOT_ENTERED)
+
     # -- settling ------------------------------------------------------------------------------------------------------
 
     def call_soon[*Ts](self, function: Callable[[*Ts], object], *arguments: *Ts) -> None:
         """Have the client's event loop call a function. Safe in any thread, and in the garbage collector."""
         if self._tasks.owner_loop is not None and not self._tasks.is_inherited:
             with suppress(RuntimeError):  # The event loop is closed.
-                self._tasks.owner_loop.call_soon_threadsafe(function, *arguments)
+                self._calls.append(partial(function, *arguments))
+                self._tasks.owner_loop.call_soon_threadsafe(self._run_calls)
+
+    def _run_calls(self) -> None:
+        self._end_read_ahead()
+        while self._calls:
+            self._calls.popleft()()
 
     def settle_from_any_thread(self, unsettled: _Unsettled, outcome: Outcome) -> None:
         """Settle a delivery before the client serves the caller's next request."""
         if asyncio._get_running_loop() is self._tasks.owner_loop:
             self.settle(unsettled, outcome)
+        elif outcome is Outcome.PROCESSED:
+            self._processed.append(unsettled)
+            if self._read_ahead_timer is None:  # This is read after the append, so that the timer cannot miss that.
+                self.interrupt_read_ahead()
         else:
             self.call_soon(self.settle, unsettled, outcome)
 
@@ -362,6 +433,7 @@ class Deliveries:
                 self._start_closing()
 
     def _release_unsettled(self, only: _LoopState | None = None) -> None:
+        self._end_read_ahead()
         for unsettled in [unsettled for unsettled in self._unsettled if only in (None, unsettled.loop)]:
             self.settle(unsettled, Outcome.NOT_ENTERED if unsettled.claim() else Outcome.FAILED)
 
@@ -369,6 +441,7 @@ class Deliveries:
 
     def end_loop(self, loop: _LoopState) -> None:
         """Note that a loop asks for no more items. Its deliveries stay valid."""
+        self._end_read_ahead()
         loop.has_ended = True
         self._loops.pop(loop, None)
         if not self._unsettled and not self._loops:
@@ -410,7 +483,7 @@ class Deliveries:
         await self._source.close()
 
 
-class _Loop[T](AsyncGenerator[Delivery[T]]):
+class _Loop[T](ReadsAhead[Delivery[T]]):
     """One iterator over a consumer. Python drops it when its `for` statement ends."""
 
     def __init__(self, consumer: Deliveries, poll: Callable[[], Offer[T] | None]) -> None:
@@ -424,10 +497,11 @@ class _Loop[T](AsyncGenerator[Delivery[T]]):
 
     __anext__ = asend
 
-    async def athrow(self, error: Any, *_: Any) -> NoReturn:
-        """Close the loop, and raise `error`."""
-        await self.aclose()
-        raise error
+    def read_ahead(self) -> None:
+        self._consumer.read_ahead(self._state, self._poll)
+
+    def take_ready(self) -> Delivery[T] | None:
+        return self._consumer.take_ready(self._state)
 
     async def aclose(self) -> None:
         """End the loop, and release its unsettled deliveries."""

@@ -5,10 +5,12 @@ It also applies `deadline_s` to each request, and ends its wait when the client 
 """
 
 import asyncio
-from collections.abc import AsyncGenerator
+from collections import deque
+from collections.abc import AsyncGenerator, Iterable
 from typing import Any
 
 from tenfold.client.core.context import ClientContext
+from tenfold.client.core.read_ahead import ReadsAhead
 from tenfold.client.core.request import raise_if_error
 from tenfold.cluster.errors import TenfoldError, invalid
 
@@ -66,3 +68,33 @@ class Iteration[T](AsyncGenerator[T]):
     async def aclose(self) -> None:
         """End the iteration, and release what it holds."""
         await self._items.aclose()
+
+
+class PagedIteration[T](ReadsAhead[T]):
+    """Like `Iteration`, for a generator that yields pages of items. No item may be None."""
+
+    def __init__(
+        self, context: ClientContext, pages: AsyncGenerator[Iterable[T]], deadline_s: float | None = None
+    ) -> None:
+        self._tasks = context.tasks
+        self._pages = Iteration(context, pages, deadline_s)
+        self._ready: deque[T] = deque()
+
+    def take_ready(self) -> T | None:
+        try:
+            return None if self._tasks.is_closing else self._ready.popleft()
+        except IndexError:
+            return None
+
+    async def asend(self, value: None = None, /) -> T:
+        """Return the next item. After an error or a cancellation, every further call raises."""
+        while (item := self.take_ready()) is None:
+            self._ready.extend(await anext(self._pages))
+        return item
+
+    __anext__ = asend
+
+    async def aclose(self) -> None:
+        """End the iteration, and release what it holds."""
+        self._ready.clear()
+        await self._pages.aclose()

@@ -10,6 +10,7 @@ that event. Events that are still queued do not count, so a resumed watch delive
 """
 
 import asyncio
+from collections import deque
 from collections.abc import AsyncIterator, Iterator
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
@@ -18,10 +19,11 @@ from typing import Self
 
 from tenfold.client.core.context import ClientContext
 from tenfold.client.core.cursor import FeedPosition, decode_token, encode_token, query_hash
+from tenfold.client.core.read_ahead import pop_untaken
 from tenfold.client.core.retry import classify_failure
 from tenfold.client.core.shard_stream import follow_changes
-from tenfold.client.core.sync_wrapper import BlockingIterator, Loop, SyncWrapper, blocking
-from tenfold.client.core.tasks import cancel_and_wait
+from tenfold.client.core.sync_wrapper import SyncWrapper, blocking
+from tenfold.client.core.tasks import cancel_and_wait, closed_error
 from tenfold.client.kv.watch_buffer import ShardUpdate, WatchBuffer, buffered_size
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.local.lost_shards import name_shards
@@ -29,6 +31,8 @@ from tenfold.proto.gen import kv_pb2
 
 REFUSED_S_MAX = 5.0
 """How long a watch waits for a node at its limit to free a place, as it does when the leaders spread out again."""
+HAND_OVER_BYTES = 256 * 1024
+"""How much of its buffer a blocking watch passes to the caller's thread along with one event."""
 
 
 class Change(StrEnum):
@@ -123,10 +127,15 @@ class Watch:
         self._floors: dict[int, int] = {}  # by shard: the log index up to which its history is discarded
         self._stream_error: TenfoldError | None = None  # the error that ended the watch
         self._final_error: TenfoldError | None = None  # the same, with the floors of all shards
+        self._handed_over: deque[tuple[TokenParts, WatchEvent]] = deque()
+        """The events that `SyncWatch` has yet to return, each with the position before it."""
+        self._hand_over_turn = asyncio.Lock()
 
     @property
     def token(self) -> str:
         """A token that resumes after the last event returned. Raises RuntimeError if the watch has not started."""
+        with suppress(IndexError):
+            return encode_token(*self._handed_over[0][0])
         return encode_token(*self._token_parts())
 
     def _token_parts(self) -> TokenParts:
@@ -178,6 +187,8 @@ class Watch:
         If another task is waiting for an event, its iteration ends. A task that asks for an event later starts the
         watch again.
         """
+        for (_, _, positions), _ in pop_untaken(self._handed_over):
+            self._positions.update(positions)
         streams = self._streams
         self._streams = []
         self._started = {}
@@ -201,15 +212,39 @@ class Watch:
         Once an error has ended the watch, every call raises that error. Raises StopAsyncIteration if `stop` is called
         during the wait.
         """
+        return self._advance(await self._next_update())
+
+    def _advance(self, update: ShardUpdate) -> WatchEvent:
+        """Move the position past an update, and return its event."""
+        self._positions[update.shard] = update.position
+        event = update.event
+        return WatchEvent(_CHANGES[event.kind], event.key, event.value, event.version, self._token_parts())
+
+    async def _hand_over(self) -> bool:
+        """Wait for an event, and move it and those behind it to `_handed_over`. Return False if the watch stops."""
+        async with self._hand_over_turn:  # An interrupted wait ends before the next one begins.
+            if self._context.tasks.is_closing:
+                raise closed_error()
+            if not self._handed_over:
+                try:
+                    first = await self._next_update()
+                except StopAsyncIteration:
+                    return False
+                position = self._token_parts()
+                for update in (first, *self._buffer.take_updates(HAND_OVER_BYTES)):
+                    event = self._advance(update)
+                    self._handed_over.append((position, event))
+                    position = event._position
+            return True
+
+    async def _next_update(self) -> ShardUpdate:
         if self._stream_error is None:
             await self.start()
             update = await self._buffer.take()
             if update is None:
                 raise StopAsyncIteration
             if isinstance(update, ShardUpdate):
-                self._positions[update.shard] = update.position
-                event = update.event
-                return WatchEvent(_CHANGES[event.kind], event.key, event.value, event.version, self._token_parts())
+                return update
             self._stream_error = update
         if self._final_error is None:
             self._final_error = await self._add_all_floors(self._stream_error)
@@ -335,10 +370,6 @@ class SyncWatch(SyncWrapper[Watch]):
     start = blocking(Watch.start)
     stop = blocking(Watch.stop)
 
-    def __init__(self, facade: Watch, loop: Loop) -> None:
-        super().__init__(facade, loop)
-        self._events = BlockingIterator(facade, loop)
-
     def __enter__(self) -> Self:
         self.start()
         return self
@@ -348,12 +379,24 @@ class SyncWatch(SyncWrapper[Watch]):
             self.stop()
 
     def __iter__(self) -> Iterator[WatchEvent]:
-        return self._events
+        return self
 
     def __next__(self) -> WatchEvent:
-        return next(self._events)
+        watch = self._facade
+        while True:
+            if watch._handed_over and not watch._context.tasks.is_closing:
+                with suppress(IndexError):  # Another thread has stopped the watch.
+                    return watch._handed_over.popleft()[1]
+            if not self._run(watch._hand_over()):
+                raise StopIteration
 
     @property
     def token(self) -> str:
         """A token that resumes after the last event returned. Raises RuntimeError if the watch has not started."""
+        with suppress(TenfoldError):  # After the client has closed, the token no longer changes.
+            return self._run(self._read_token())
+        return self._facade.token
+
+    async def _read_token(self) -> str:
+        """Read the token on the event loop, so that an interrupted hand-over is not seen half done."""
         return self._facade.token

@@ -7,6 +7,7 @@ shard's history, and the watch resumes once the program has read half of the buf
 
 import asyncio
 from collections import deque
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -90,6 +91,17 @@ class WatchBuffer:
                     await self._arrived.wait()
             finally:
                 self._is_reader_waiting = False
+        return self._pop()
+
+    def take_updates(self, bytes_max: int) -> Iterator[ShardUpdate]:
+        """Yield the buffered events, up to an error or to `bytes_max`."""
+        while self._items and isinstance(self._items[0][0], ShardUpdate) and self._items[0][1] <= bytes_max:
+            bytes_max -= self._items[0][1]
+            update = self._pop()
+            assert isinstance(update, ShardUpdate)
+            yield update
+
+    def _pop(self) -> ShardUpdate | TenfoldError:
         item, size = self._items.popleft()
         self._read_at = self._context.clock.monotonic()
         self._count_bytes(-size)

@@ -40,7 +40,8 @@ class Consumer(Member):
         deadline_s: float | None = None,
     ) -> None:
         super().__init__(stream, topic, group, start, silence, idle, deadline_s)
-        self._deliveries = Deliveries(self._context.tasks, Source(self._open, self._wait, self._end_membership))
+        source = Source(self._open, self._wait, self._end_membership, offers_valid_until=self._catch_up_at)
+        self._deliveries = Deliveries(self._context.tasks, source)
         self._page: Page | None = None  # the one whose records are being delivered
         self._position = 0  # in that page
         self._failed: list[tuple[OwnedPartition, Records]] = []  # sorted by offset
@@ -76,10 +77,13 @@ class Consumer(Member):
         self._page, self._failed, self._commit_late_at = None, [], inf
         await self._join(self._commit_periodically)
 
+    def _catch_up_at(self) -> float:
+        """Return the event loop's time after which the member needs a commit or a heartbeat before it delivers more."""
+        return min(self._commit_late_at, self._session_valid_until)
+
     def _poll[T](self, size: int, to_item: Callable[[Records], T]) -> Offer[T] | None:
         """Take up to `size` records, unless the member has to catch up first."""
-        now = asyncio.get_running_loop().time()
-        if now > self._commit_late_at or now > self._session_valid_until:
+        if asyncio.get_running_loop().time() > self._catch_up_at():
             return None
         if (batch := self._take_failed(size) or self._take_from_page(size)) is None:
             return None

@@ -19,6 +19,7 @@ class SyncConsumer(BlockingConsumer[Record]):
     def stop(self) -> None:
         """End the loop at its next request. Safe in threads and signal handlers. See `Consumer.stop`."""
         self._loop.call_soon(self._consumer.stop)
+        self._consumer._deliveries.interrupt_read_ahead()
 
     def batches(self, most: int = 1000) -> BlockingIterator[Delivery[Sequence[Record]]]:
         """Yield deliveries of up to `most` records each. The records of a batch come from a single partition."""

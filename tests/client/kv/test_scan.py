@@ -162,3 +162,12 @@ async def test_the_deadline_of_a_count_limits_each_page(cluster, client):
     await client.kv.batch([Put(b"%d" % number, b"") for number in range(40)])
     cluster.delay_s = dict.fromkeys(cluster.worlds, 0.3)
     assert await client.kv.count(deadline_s=1) == 40
+
+
+@pytest.mark.cluster(shards=12, nodes=1)
+@pytest.mark.parametrize("limit", [10, 100, 1000])
+async def test_a_limited_scan_asks_each_shard_once_for_little_more_than_its_part(cluster, client, limit):
+    await client.kv.batch([Put(f"k{number}", b"v") for number in range(1500)])
+    assert len((await client.kv.scan(limit=limit).page(limit)).items) == limit
+    page_sizes = [kv_pb2.KvQuery.FromString(sub.body).scan.limit for sub in scan_requests(cluster)]
+    assert len(page_sizes) == 12 and sum(page_sizes) <= 2 * limit + 50
