@@ -388,8 +388,10 @@ def _open_partial_file(path: Path, record: BlobObject) -> Iterator[IO[bytes]]:
         with suppress(OverflowError, OSError):  # the metadata may contain a time that no file can have
             os.utime(partial_path, ns=(_mtime_ns(record), _mtime_ns(record)))
         partial_path.replace(path)
-        for stale_path in path.parent.glob(f"{prefix}*.part"):
-            stale_path.unlink(missing_ok=True)
+        with suppress(PermissionError):  # A directory may be writable but not readable.
+            for name in os.listdir(path.parent):  # `glob` takes several times as long for each name
+                if name.startswith(prefix) and name.endswith(".part"):
+                    path.with_name(name).unlink(missing_ok=True)
 
 
 def _short_hash(text: str) -> str:

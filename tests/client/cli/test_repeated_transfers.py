@@ -3,7 +3,7 @@
 import pytest
 import typer
 
-from tenfold.client.cli.commands.blob.copying import plan_copies
+from tenfold.client.cli.commands.blob.copying import plan_copies, run_copies
 from tenfold.client.cli.commands.kv.records import RecordFile, refuse_leftover_lines
 from tenfold.client.cli.output import Failure
 from tenfold.cluster.errors import InvalidArgument
@@ -49,3 +49,23 @@ async def test_a_file_of_lines_is_not_loaded_over_a_longer_one(tmp_path):
         await check(3)
         await check(4)
         await check(0, prefix="other")
+
+
+async def test_small_files_share_commits_and_a_second_copy_skips_them(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "files").mkdir()
+    for number in range(100):
+        (tmp_path / f"files/{number}").write_text("content")
+    async with BlobCluster(tmp_path / "nodes", nodes=1, replicas=1) as world, world.client() as client:
+
+        async def log_entries():
+            scan = client.kv.scan()
+            await scan.page()
+            return sum(scan.indexes.values())
+
+        await client.blob.create("bucket")
+        before = await log_entries()
+        assert len(await run_copies(await plan_copies(client.blob, "./files", "bucket", recursive=True))) == 100
+        assert await log_entries() - before < 8
+        assert await run_copies(await plan_copies(client.blob, "./files", "bucket", recursive=True)) == []
+        assert await run_copies(await plan_copies(client.blob, "bucket", "./back", recursive=True)) == [7] * 100

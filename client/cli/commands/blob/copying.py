@@ -19,9 +19,12 @@ from tenfold.client.cli.output import Exit, fail
 from tenfold.client.cli.progress import Progress
 from tenfold.client.core.tasks import map_concurrently
 from tenfold.cluster.errors import Code, NotFound, TenfoldError
+from tenfold.cluster.formats.chunks import INLINE_BYTES_MAX
 
 SCHEME = "s3://"
 CONCURRENT_COPIES = 8
+CONCURRENT_SMALL_COPIES = 128
+"""Small objects are stored in the log, so those that are copied at once share commits."""
 
 
 class ObjectPath(NamedTuple):
@@ -70,8 +73,14 @@ class Copy(NamedTuple):
     a destination that is up to date.
     """
 
-    size_bytes: int  # 0 for a copy within the cluster, whose bytes do not pass through this process
+    object_bytes: int
     run: Callable[..., Awaitable[object]]
+    is_within_cluster: bool = False
+
+    @property
+    def size_bytes(self) -> int:
+        """The bytes that pass through this process."""
+        return 0 if self.is_within_cluster else self.object_bytes
 
 
 async def plan_copies(blob: Blob, source: str, target: str, recursive: bool) -> list[Copy]:
@@ -142,9 +151,8 @@ async def _plan_object_copies(blob: Blob, source: str, target: str, recursive: b
         name = entry.key.removeprefix(origin.folder) if recursive else base_name
         if target.startswith(SCHEME):
             destination = parse_object_path(target, "TO").destination(name, recursive)
-            copies.append(
-                Copy(size_bytes=0, run=partial(_copy_object, blob, ObjectPath(origin.bucket, entry.key), destination))
-            )
+            copy = partial(_copy_object, blob, ObjectPath(origin.bucket, entry.key), destination)
+            copies.append(Copy(entry.size or 0, copy, is_within_cluster=True))
         else:
             file = _prepare_download_path(target, name, recursive)
             download = partial(blob.download_file, origin.bucket, entry.key, file, if_changed=recursive)
@@ -211,6 +219,9 @@ async def run_copies(copies: Sequence[Copy]) -> list[int]:
 
         await copies[index].run(progress=on_progress)
 
+    small = [index for index, copy in enumerate(copies) if copy.object_bytes <= INLINE_BYTES_MAX]
+    large = [index for index, copy in enumerate(copies) if copy.object_bytes > INLINE_BYTES_MAX]
     with Progress("copy", quiet_if_fast=True) as progress:
-        await map_concurrently(run_copy, range(len(copies)), CONCURRENT_COPIES)
+        await map_concurrently(run_copy, small, CONCURRENT_SMALL_COPIES)
+        await map_concurrently(run_copy, large, CONCURRENT_COPIES)
     return [copies[index].size_bytes for index in bytes_by_index]
