@@ -141,10 +141,11 @@ def _read_partition(
     if not attempt.size_bytes:
         bytes_max = max(bytes_max, 1)  # the first batch is returned whatever the limits, so that consumers progress
     is_read_committed = request.isolation_level == READ_COMMITTED
-    batches = partition.read(offset, bytes_max, view, committed=is_read_committed)
+    missing_bytes = request.min_bytes - attempt.size_bytes
+    batches = partition.read(offset, bytes_max, view, committed=is_read_committed, enough_bytes=missing_bytes)
     attempt.size_bytes += sum(map(len, batches))
     attempt.is_final |= len(batches) == READ_BATCHES_MAX or attempt.size_bytes >= RESPONSE_BYTES_MAX
-    aborted = partition.aborted_transactions(offset, batches[-1], view) if is_read_committed and batches else []
+    aborted = partition.aborted_transactions(offset, batches, view) if is_read_committed else []
     return PartitionData(
         partition_index=row.partition,
         error_code=ErrorCode.none,

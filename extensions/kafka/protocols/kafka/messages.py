@@ -105,7 +105,7 @@ def decode_request(key: int, version: int, frame: bytes) -> tuple[str, Entity]:
 
 def encode_response(key: int, version: int, correlation_id: int, response: Entity) -> bytes:
     """Return the length-prefixed frame of a response, in the version of its request."""
-    return encode_frame(convert(response, _response_schema(key, version)), correlation_id)
+    return encode_frame(convert(response, response_schema(key, version)), correlation_id)
 
 
 def encode_frame(response: Entity, correlation_id: int) -> bytes:
@@ -186,18 +186,23 @@ def preload_schemas(versions: Mapping[int, int]) -> None:
     """
     for key, version in versions.items():
         _request_reader(key, version)
-        _response_writer(_response_schema(key, version))
+        _response_writer(response_schema(key, version))
 
 
 @cache
 def _request_reader(key: int, version: int) -> _RequestReader:
     """Load the reader for one version of a request."""
-    schema: type[Entity] = load_request_schema(key, version)
+    schema = request_schema(key, version)
     return _RequestReader(schema, entity_reader(schema))
 
 
 @cache
-def _response_schema(key: int, version: int) -> type[Entity]:
+def request_schema(key: int, version: int) -> type[Entity]:
+    return load_request_schema(key, version)
+
+
+@cache
+def response_schema(key: int, version: int) -> type[Entity]:
     return load_response_schema(key, version)
 
 

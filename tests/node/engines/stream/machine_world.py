@@ -75,7 +75,7 @@ class World(ShardWorld):
         """Return the base offsets and the aborted transactions that a read_committed Fetch reports."""
         partition = self.machine.partition(b"t-0", self.view)
         batches = partition.read(offset, 1 << 20, self.view, committed=True)
-        return base_offsets(batches), partition.aborted_transactions(offset, batches[-1], self.view) if batches else []
+        return base_offsets(batches), partition.aborted_transactions(offset, batches, self.view)
 
 
 def base_offsets(batches):
