@@ -7,9 +7,10 @@ The name on which a server listens is resolved with getaddrinfo, like those that
 Logging is turned off. The core otherwise writes a line to stderr for every fork (gRPC is never used after one), every
 GOAWAY and every port in use. All of these also reach Python as exceptions.
 
-The event engine is turned off. It hands each read and write to its own threads, which compete for the GIL. The older
-poller costs a third less CPU per message, and a single caller in `bench lock` is a quarter faster. gRPC ignores
-experiments that it no longer knows. This was measured on grpcio 1.85.
+The event engine is turned off where gRPC allows it, which excludes a server's connections. It hands each read and write
+to its own threads, which compete for the GIL. On grpcio 1.85, the older poller cost a third less CPU per message.
+
+gRPC ignores a setting that it no longer knows, so a test checks each one.
 """
 
 from collections.abc import Mapping, MutableMapping
@@ -20,9 +21,7 @@ SETTINGS = {
     "GRPC_DNS_RESOLVER": "native",
     "GRPC_ENABLE_FORK_SUPPORT": "0",
     "GRPC_VERBOSITY": "NONE",
-    "GRPC_EXPERIMENTS": (
-        "-event_engine_client,-event_engine_listener,-event_engine_for_all_other_endpoints,-event_engine_callback_cq"
-    ),
+    "GRPC_EXPERIMENTS": "-event_engine_client,-event_engine_for_all_other_endpoints,-event_engine_callback_cq",
 }
 ADDED_VARIABLE = "TENFOLD_GRPC_SETTINGS"
 """Lists the settings that came from Tenfold and not from the user."""
