@@ -22,6 +22,7 @@ STUDIES = (load, scale, replication, failover, quorums, compare, diff)
 INTERNAL = MappingProxyType(
     {
         "growth": "tenfold.bench.internal.space.growth",
+        "interfaces": "tenfold.bench.internal.interfaces.command",
         "lock": "tenfold.bench.internal.lock",
         "move": "tenfold.bench.internal.move",
         "overload": "tenfold.bench.internal.overload",

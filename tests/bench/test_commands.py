@@ -43,7 +43,13 @@ async def test_a_paired_window_in_which_no_request_ends_is_lengthened(monkeypatc
 
 @pytest.mark.parametrize(
     "line",
-    ["paired --side old", "paired --side moto,.,python", "paired --side a,missing,python", "wal --seconds nan"],
+    [
+        "paired --side old",
+        "paired --side moto,.,python",
+        "paired --side a,missing,python",
+        "wal --seconds nan",
+        "interfaces --only sql",
+    ],
 )
 def test_an_invalid_option_is_named(bench, line, capsys):
     assert bench(line) != 0

@@ -4,6 +4,7 @@ from tenfold.bench.internal.space.growth import SERVICES
 
 COMMAND_LINES = (
     *(f"growth --quick --only {service}" for service in SERVICES if service != "keys"),
+    "interfaces --nodes 1 --items 50 --seconds 0.1",
     "lock --callers 2 --seconds 0.2 --rounds 1",
     "move --quick",
     "overload --seconds 1",

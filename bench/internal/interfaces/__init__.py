@@ -1,0 +1,1 @@
+"""`tenfold bench interfaces`: the cost of each core call through each interface."""
