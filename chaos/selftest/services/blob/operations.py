@@ -11,8 +11,9 @@ from types import MappingProxyType
 from typing import Any
 
 from tenfold.chaos.selftest.sequences.dice import FLAG, Maybe, around, count_back, expand, payload, recent
+from tenfold.chaos.selftest.sequences.fenced_table import FENCE, FencedTable
 from tenfold.chaos.selftest.sequences.replies import DataLost
-from tenfold.chaos.selftest.sequences.specified_table import SHORT_TIMERS_S, SpecifiedTable
+from tenfold.chaos.selftest.sequences.specified_table import SHORT_TIMERS_S
 from tenfold.chaos.selftest.sequences.table import (
     LONG_S,
     Role,
@@ -28,7 +29,6 @@ from tenfold.client.blob.bodies import single_block
 from tenfold.client.blob.events import BlobEvent
 from tenfold.client.blob.state import Object
 from tenfold.client.blob.store import DELETE_BATCH_SIZE
-from tenfold.client.lock.held import Held
 from tenfold.cluster.errors import Code, TenfoldError, not_found
 from tenfold.cluster.formats.chunks import BLOCK_BYTES, INLINE_BYTES_MAX
 from tenfold.proto.gen.blob_pb2 import BlobOp, BlobQuery
@@ -36,6 +36,8 @@ from tenfold.proto.gen.blob_pb2 import BlobOp, BlobQuery
 BUCKETS = ("main", "main", "main", "other")
 KEYS = ("a", "b", "d/a", "d/é.txt")
 PREFIXES = ("", "", "d/", "m/")
+SHARED_KEYS = ("s/a", "s/b")
+"""Few operations write them, so that their objects outlive rounds of garbage collection."""
 EXPIRING = "a"
 """The only key with short rules. Each version that may have expired multiplies the possible states."""
 DATA = payload(INLINE_BYTES_MAX, BLOCK_BYTES, 1000, 2 * BLOCK_BYTES)
@@ -43,20 +45,19 @@ TEXTS = Maybe([{}, {"k": "v"}, {"l": "", "m": "n"}])
 CONTENT_TYPE = Maybe(["text/plain", "a/b"])
 AGES = Maybe([0, LONG_S, 99 * LONG_S])
 VERSION = Maybe(recent)
-FENCE = Maybe(["current", "outdated"])
 INVALID = ({"key": ""}, {"key": "k" * 1025}, {"tags": dict.fromkeys("abcdefghijk", "")})
 UPLOADS_KEPT = 4
 PEEK_COUNT = 100
 UNREADABLE = (Code.UNAVAILABLE, Code.DEADLINE_PASSED, Code.DEADLINE_EXCEEDED)
 
 
-class Buckets(SpecifiedTable):
+class Buckets(FencedTable):
     """Two buckets, which may be in different shards, a lock in the first one's shard, and a queue and a topic."""
 
     name = service = "blob"
     specification = BlobsSpecification
     sequences = 16
-    opening = ("create",)
+    opening = ("create", "share_files")
     routine = "put"
     timed = ("expire_soon",)
     excluded = MappingProxyType({"presign *.progress": "It sends no request."})
@@ -70,8 +71,6 @@ class Buckets(SpecifiedTable):
         self._has_rules = False
         self._seen: dict[tuple[str, str], dict[tuple[str, str], Object]] = {}
         self._uploads: list[tuple[str, str, str]] = []  # the bucket, the key and the id
-        self._held: Held | None = None
-        self._fencing_tokens: list[int] = []
         self._requests = 0
 
     def initial_state(self) -> BlobsSpecification:
@@ -117,11 +116,7 @@ class Buckets(SpecifiedTable):
         for option, field in (("version", "version"), ("if_etag", "etag")):
             if option in options:
                 options[option] = getattr(count_back(versions, options[option]), field) if versions else ""
-        while fence and (self._held is None or (fence == "outdated" and len(self._fencing_tokens) < 2)):
-            await self.pass_lock_on()
-        if fence:
-            options["if_fence"] = self._lock, self._fencing_tokens[-1 if fence == "current" else -2]
-        return options
+        return options | await self._fence(fence)
 
     async def _read_data(self, bucket: str, entry: Object) -> object:
         try:
@@ -147,7 +142,7 @@ class Buckets(SpecifiedTable):
             await self.check("apply_rules", self._apply_rules(bucket), bucket)
         await self._blob.settings(bucket)
         for entry in await self._scan(bucket, versions=True):
-            if entry.key in KEYS and not entry.deleted:
+            if entry.key in KEYS + SHARED_KEYS and not entry.deleted:
                 await self._blob.stat(bucket, entry.key, version=entry.version)
                 await self.check("get", self._read_data(bucket, entry), bucket, entry.key, version=entry.version)
 
@@ -183,26 +178,6 @@ class Buckets(SpecifiedTable):
             self._has_notifications = False
             await self.client.queue.drop(self._events)
             await self.client.stream.drop(self._events)
-
-    async def _release(self) -> None:
-        held, self._held = self._held, None
-        if held is not None:
-            await self.check("release", self.calls.follow(held).release(), self._lock)
-
-    async def close(self) -> None:
-        if self._held is not None:
-            with suppress(TenfoldError):
-                await self._held.release(deadline_s=1)
-
-    @operation(Role.CHANGES, 0.5)
-    async def pass_lock_on(self) -> None:
-        await self._release()
-
-        async def acquire() -> int:
-            self._held = await self.client.lock.acquire(self._lock, ttl=LONG_S)
-            return self._held.token
-
-        self._fencing_tokens.append(await self.check("acquire", acquire(), self._lock))
 
     # -- buckets -------------------------------------------------------------------------------------------------------
 
@@ -435,13 +410,13 @@ class Buckets(SpecifiedTable):
     async def copy(self, bucket: str, key: str, to_bucket: str, to_key: str) -> None:
         await self._blob.copy(*await self._existing(bucket, key), self.prefix + to_bucket, to_key)
 
-    @operation(Role.FILLS, 2, bucket=BUCKETS, key=KEYS, to_key=Maybe(KEYS), deletes=FLAG)
+    @operation(Role.CHANGES, bucket=BUCKETS, key=SHARED_KEYS, to_key=Maybe(SHARED_KEYS), deletes=FLAG)
     async def share_files(self, bucket: str, key: str, to_key: str = "", deletes: bool = False) -> None:
         """A copy of a large object shares the files of its source, which it may replace or outlive."""
         name = self.prefix + bucket
         await self.put(bucket, key, f"{INLINE_BYTES_MAX + 1}B#{key}")
         await self._blob.copy(name, key, name, to_key or key)
-        if deletes and to_key:
+        if deletes and to_key not in ("", key):
             await self._blob.delete(name, key)
 
     @operation(Role.DRAINS, 5, bucket=BUCKETS, key=KEYS, version=VERSION, if_etag=Maybe([0, 0, 1]), fence=FENCE)

@@ -7,8 +7,9 @@ from typing import Any
 
 from tenfold.chaos.selftest.history import Json
 from tenfold.chaos.selftest.sequences.dice import FLAG, Dice, Maybe, around, count_back, expand, payload, recent
+from tenfold.chaos.selftest.sequences.fenced_table import FENCE, FencedTable
 from tenfold.chaos.selftest.sequences.replies import Incomparable
-from tenfold.chaos.selftest.sequences.specified_table import SHORT_TIMERS_S, SpecifiedTable
+from tenfold.chaos.selftest.sequences.specified_table import SHORT_TIMERS_S
 from tenfold.chaos.selftest.sequences.table import LONG_S, Role, Table, operation, reply_of
 from tenfold.chaos.selftest.services.kv.specification import KeysSpecification
 from tenfold.chaos.selftest.services.queue.operations import ATTRIBUTES, GROUPS, PRIORITY, TIMERS, QueueTable
@@ -23,9 +24,8 @@ from tenfold.client.kv.results import (
     Page,
     Put,
 )
-from tenfold.client.lock.held import Held
 from tenfold.client.queue import Message
-from tenfold.cluster.errors import Compacted, TenfoldError
+from tenfold.cluster.errors import Compacted
 
 KEYS = ("a", "b", "c/é", "m/1", "n", "far/a")
 """Those that begin with `far/` are in a second shard."""
@@ -35,7 +35,6 @@ TEXTS = ("7", "-7", "1.5", "x", "", str(2**63 - 1), str(-(2**63)), str(2**63))
 VERSIONS = ("current", "current", "absent", "outdated")
 TTLS = (*SHORT_TIMERS_S, LONG_S)
 EXPIRY = Maybe([*({"ttl": seconds} for seconds in TTLS), {"ttl_ms": 2000}, {"ttl_ms": 1000 * LONG_S}])
-FENCE = Maybe(["current", "outdated"])
 CONSISTENCY = Maybe(["lease"])
 WRITES = ("put", "delete", "increment", "compare_and_set", "compare_and_delete")
 EVENT_FIELDS = ("change", "key", "value", "version")
@@ -60,7 +59,7 @@ def _draw_changes(dice: Dice) -> Json:
     return [[dice.choice(CHANGES), side, dice.choice("ab"), VALUE(dice)] for side in sides]
 
 
-class Keys(SpecifiedTable):
+class Keys(FencedTable):
     """A few keys in two shards, and a lock in the first, whose tokens fence them."""
 
     name = service = "kv"
@@ -73,8 +72,6 @@ class Keys(SpecifiedTable):
         self._near, self._far = _tags_in_two_shards(self)
         self._lock = self._near + "lock"
         self._versions: dict[str, list[int]] = {}
-        self._held: Held | None = None
-        self._tokens: list[int] = []
         self._cursors: list[str] = []
         self._watch_tokens: dict[str, list[str]] = {}
 
@@ -101,12 +98,7 @@ class Keys(SpecifiedTable):
         return (earlier or [max(current - 1, 1)])[-1] if which == "outdated" else current
 
     async def _options(self, fence: str = "", expiry: Json = None, **options: Any) -> dict[str, Any]:
-        """Return the keyword arguments of a call. An outdated token is that of the lock's previous holder."""
-        while fence and (self._held is None or (fence == "outdated" and len(self._tokens) < 2)):
-            await self.pass_lock_on()
-        if fence:
-            options["if_fence"] = self._lock, self._tokens[-1 if fence == "current" else -2]
-        return options | (expiry or {})
+        return options | await self._fence(fence) | (expiry or {})
 
     async def _entry(self, kind: str, key: str, value: str, version: str = "current", ttl: float | None = None) -> Any:
         name = self._key(key)
@@ -130,30 +122,10 @@ class Keys(SpecifiedTable):
     async def contents(self) -> None:
         await self._scan(prefix=self.prefix)
 
-    async def _release(self) -> None:
-        held, self._held = self._held, None
-        if held is not None:
-            await self.check("release", self.calls.follow(held).release(), self._lock)
-
-    async def close(self) -> None:
-        if self._held is not None:
-            with suppress(TenfoldError):
-                await self._held.release(deadline_s=1)
-
     @operation(Role.DRAINS)
     async def remove(self) -> None:
         await self._kv.delete_prefix(self.prefix)
         await self._release()
-
-    @operation(Role.CHANGES)
-    async def pass_lock_on(self) -> None:
-        await self._release()
-
-        async def acquire() -> int:
-            self._held = await self.client.lock.acquire(self._lock, ttl=LONG_S)
-            return self._held.token
-
-        self._tokens.append(await self.check("acquire", acquire(), self._lock))
 
     @operation(Role.FILLS, 5, key=KEYS, value=VALUE, expiry=EXPIRY, version=Maybe(VERSIONS), fence=FENCE)
     async def put(self, key: str, value: str, version: str = "", **options: Any) -> None:

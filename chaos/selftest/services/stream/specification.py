@@ -525,21 +525,22 @@ def _age(call: Call, topic: Topic, partition: Partition) -> None:
     """Mark what has become deletable, and delete what is overdue.
 
     The records of one call may share a batch, which is deleted as a whole. Compaction keeps each key's newest record,
-    also a tombstone, and has no deadline.
+    also a tombstone, and has no deadline. It ignores events, and records without a key.
     """
     if not (topic.retention or topic.retention_bytes or topic.compacted):
         return
     newer_keys, most_bytes, least_bytes = set(), 0, 0
     for position in reversed(range(len(partition.records))):
         record = partition.records[position]
-        record.is_superseded |= topic.compacted and record.key is not None and record.key in newer_keys
+        is_compactable = topic.compacted and record.key is not None and not record.is_event
+        record.is_superseded |= is_compactable and record.key in newer_keys
         age = replace(record.written, seconds=topic.retention)
         record.has_expired |= bool(topic.retention and call.may_be_due(age)) or 0 < topic.retention_bytes <= most_bytes
         is_overdue = bool(topic.retention and call.is_overdue(age)) or 0 < topic.retention_bytes <= least_bytes
         ends_call = all(later.written is not record.written for later in partition.records[position + 1 : position + 2])
         if is_overdue and ends_call and call.is_overdue(topic.configured):
             return partition.delete_before(record.offset + 1)
-        newer_keys.add(record.key)
+        newer_keys |= {record.key} if is_compactable else set()
         most_bytes += record.size + OVERHEAD_BYTES_MAX
         least_bytes += record.size if call.is_overdue(record.written) and not record.is_superseded else 0
 
