@@ -423,6 +423,20 @@ class Buckets(FencedTable):
     async def delete(self, bucket: str, key: str, **options: Any) -> None:
         await self._blob.delete(self.prefix + bucket, key, **await self._options(self.prefix + bucket, key, **options))
 
+    @operation(Role.CHANGES, 2, bucket=BUCKETS, key=KEYS, ending=("overwritten", "deleted", "version deleted"))
+    async def use_outdated(self, bucket: str, key: str, ending: str) -> None:
+        """Pass the ETag and the version of a former object to each call that takes them."""
+        name, blob = self.prefix + bucket, self._blob
+        former = await blob.put(name, key, b"former")
+        if ending == "overwritten":
+            await blob.put(name, key, b"latest")
+        else:
+            await blob.delete(name, key, version=former.version if ending == "version deleted" else "")
+        await reply_of(blob.put(name, key, b"revived", if_etag=former.etag))
+        await reply_of(blob.delete(name, key, if_etag=former.etag))
+        for call in (blob.stat, blob.get, partial(blob.update_metadata, tags={"k": "v"}), blob.delete):
+            await reply_of(call(name, key, version=former.version))
+
     @operation(Role.DRAINS, bucket=BUCKETS, key=KEYS)
     async def delete_with_token(self, bucket: str, key: str) -> None:
         self._requests += 1

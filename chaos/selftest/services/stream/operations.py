@@ -276,9 +276,9 @@ class Topics(SpecifiedTable):
         beat = self._groups.do(group, kind=GroupOp.BEAT, member=member, silent_ms=int(1000 * seconds), topics=topics)
         return list((await beat).parts)
 
-    @operation(Role.CHANGES, 0.7, seconds=SHORT_TIMERS_S)
+    @operation(Role.CHANGES, 2, seconds=SHORT_TIMERS_S)
     async def fall_silent(self, seconds: float) -> None:
-        """A member of a new group stops, as if its process had been paused. `contents` lets another take over."""
+        """A member of a new group stops sending heartbeats. Another tries to take over, also in `contents`."""
         seconds = max(seconds, SESSION_TIMEOUT_MS_MIN / 1000)
         self._silent_groups.append(group := f"{self._group}{len(self._silent_groups)}")
 
@@ -287,6 +287,7 @@ class Topics(SpecifiedTable):
             return bool(self._silent[group][1])
 
         await self.check("fall_silent", join(), group, seconds)
+        await self._take_over(group)
 
     async def _take_over(self, group: str) -> None:
         seconds, parts = self._silent[group]
