@@ -23,7 +23,7 @@ from tenfold.chaos.selftest.services.cache.databases import (
     configure_databases,
 )
 from tenfold.chaos.selftest.services.cache.load_caller import LoadCaller
-from tenfold.chaos.selftest.services.cache.specification import WAITS, WRITE_BACK_S, CacheSpecification
+from tenfold.chaos.selftest.services.cache.specification import WAITS, CacheSpecification
 from tenfold.client.cache import Cache
 from tenfold.client.cache.settings import CACHE_DATABASE, POLICIES, WRITE_THROUGH_DATABASE, WRITES, Settings, key_prefix
 from tenfold.cluster.errors import InvalidArgument
@@ -136,12 +136,6 @@ class CachedValues(SpecifiedTable):
             await self.check("get_from_store", self.client.kv.get(self._store + name), name)
         return await self._cache.get(name, db=self.db)
 
-    async def _get_once_stored(self, key: str) -> None:
-        """Each write that write-back may still owe multiplies the possible states, so the longer steps wait for it."""
-        if self.db == WRITE_BACK_DATABASE:
-            await asyncio.sleep(1.5 * WRITE_BACK_S)
-        await self._get(key)
-
     async def contents(self) -> None:
         for key in KEYS:
             if await self._get(key) is not None:
@@ -182,7 +176,7 @@ class CachedValues(SpecifiedTable):
     @operation(Role.DRAINS, key=KEYS)
     async def delete(self, key: str) -> None:
         await self._cache.delete(self.prefix + key, db=self.db)
-        await self._get_once_stored(key)
+        await self._get(key)
 
     @operation(Role.DRAINS, 2, prefix=("a", "b"), tag=Maybe(TAGS))
     async def invalidate(self, prefix: str = "", tag: str = "") -> None:
@@ -223,7 +217,7 @@ class CachedValues(SpecifiedTable):
         async with AsyncExitStack() as callers:
             await self._load(callers, key, value, options, **course)
         self.has_lost_track = False
-        await self._get_once_stored(key)
+        await self._get(key)
 
     async def _load(
         self,

@@ -8,11 +8,22 @@ A cache may lose things, but not without a cause. `_fails_over` allows each loss
 takes that back if the shard turns out to have kept its leader.
 """
 
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from tenfold.chaos.selftest.specification import ANY, Between, Call, Fields, Refused, Specification, Timer, require
+from tenfold.chaos.selftest.specification import (
+    ANY,
+    Between,
+    Call,
+    Fields,
+    Refused,
+    Specification,
+    Timer,
+    nearest,
+    require,
+)
 
 DATABASES = range(16)
 POLICIES = ("s3fifo", "lru", "lfu", "fifo")
@@ -63,6 +74,10 @@ class Excuse:
     until_s: float
 
 
+def _deletion(call: Call) -> Value:
+    return Value(None, call.start_timer(WRITE_BACK_S))
+
+
 def _refuse_unless(is_valid: object) -> None:
     if not is_valid:
         raise Refused("INVALID_ARGUMENT")
@@ -76,8 +91,8 @@ class CacheSpecification(Specification):
     def __init__(self, db: int, databases: dict[int, Record]) -> None:
         self.db = db
         self.databases = databases
-        self.values: dict[str, Value] = {}  # in a bound database, those of the store
-        self.unstored: dict[str, list[Value]] = {}  # the writes that write-back still owes, oldest first
+        self.values: dict[str, Value] = {}  # the newest write of each key
+        self.older: dict[str, list[Value]] = {}  # with write-back, the writes that the store may have instead
         self.leases: dict[str, Lease] = {}
         self.shared_result: bytes | str | None = None  # of the last loader, if it had its lease to the end
         self.excuse: Excuse | None = None
@@ -126,7 +141,7 @@ class CacheSpecification(Specification):
             if matches(key, [*lease.tags, *lease.old_tags]):
                 del self.leases[key]
         if self.mode in BOUND_MODES:
-            return Between(0, sum(matches(key, ()) for key in self.values.keys() | self.unstored.keys()))
+            return Between(0, sum(matches(key, ()) for key in self.values))
         matching = [key for key, value in self.values.items() if matches(key, value.tags)]
         return sum(bool(self.delete(call, key, db=db)) for key in matching if self._find(call, key))
 
@@ -160,11 +175,24 @@ class CacheSpecification(Specification):
 
     def get_from_store(self, call: Call, key: str) -> object:
         """Only write-back lets the store lag behind the cache. A copy may outlast an expiry by the timer's margin."""
-        self._write_back(call, key)
-        value = self.values.get(key)
-        if value is None or self._expires_within(call, value, 0):
-            return None
-        return Fields(value=value.data, ttl=self._time_left(call, value))
+        writes = [*self.older.get(key, []), self.values.get(key) or _deletion(call)]
+        shown = [position for position, write in enumerate(writes) if self._may_show(call, write, call.reply)]
+        if not shown:
+            return self._as_stored(call, writes[-1])
+        if shown[-1] + 1 < len(writes) and call.is_overdue((owed := writes[shown[-1] + 1]).age):
+            self._note_excuse(call, owed.age.start_s, f"a write of {key} was not written back in time")
+        self.older[key] = writes[shown[0] : -1]  # The store never goes back.
+        if not self.older[key]:
+            del self.older[key]
+        return ANY
+
+    def _as_stored(self, call: Call, write: Value) -> object:
+        return Fields(value=write.data, ttl=self._time_left(call, write)) if self._may_exist(call, write) else None
+
+    def _may_show(self, call: Call, write: Value, reply: object) -> bool:
+        if reply is None:
+            return self._may_be_missing(call, write)
+        return bool(nearest(self._as_stored(call, write), reply) == reply)
 
     def put_in_store(self, call: Call, key: str, value: bytes, *, ttl: float | None = None) -> object:
         """The cache follows at once. The database's default TTL does not apply."""
@@ -175,7 +203,7 @@ class CacheSpecification(Specification):
 
     def delete_from_store(self, call: Call, key: str) -> object:
         """Neither an earlier write of the cache nor a running loader may undo it."""
-        for table in (self.values, self.unstored, self.leases):
+        for table in (self.values, self.older, self.leases):
             table.pop(key, None)
         return ANY
 
@@ -310,26 +338,28 @@ class CacheSpecification(Specification):
 
     def _write(self, key: str, value: Value) -> None:
         self.leases.pop(key, None)
+        self._replace(key, value)
+
+    def _replace(self, key: str, value: Value) -> None:
         if self.mode == "back":
-            self.unstored.setdefault(key, []).append(value)
-        else:
-            self.values[key] = value
+            self.older.setdefault(key, []).append(self.values.get(key) or Value(None, value.age))
+        self.values[key] = value
 
     def _drop(self, call: Call, key: str) -> None:
         """Remove a key, and leave its lease alone. An expiry reaches the store as any deletion does."""
         if self.mode == "back":
-            self.unstored.setdefault(key, []).append(Value(None, call.start_timer(WRITE_BACK_S)))
+            self._replace(key, _deletion(call))
         else:
             del self.values[key]
 
     def _find(self, call: Call, key: str) -> Value | None:
         """Return what the cache has for a key."""
-        self._write_back(call, key)
-        self._lose_unstored(call, key)
-        value = self.unstored[key][-1] if key in self.unstored else self.values.get(key)
+        if survivor := self._lose_writes(call, key):
+            return survivor
+        value = self.values.get(key)
         if value is None or value.data is None:
             return None
-        if self._expires_within(call, value, 0) or (self.mode == "none" and self._is_forgotten(call, key, value)):
+        if self._expires_within(call, value, 0) or self._is_forgotten(call, key, value):
             self._drop(call, key)
             return None
         return value
@@ -339,30 +369,29 @@ class CacheSpecification(Specification):
         return value.tags if value else ()
 
     def _is_forgotten(self, call: Call, key: str, value: Value) -> bool:
-        """Only an in-memory database forgets: when it is full, or when it loses its leader."""
-        if self.databases[self.db]["bytes_max"]:
+        """An in-memory database forgets when it is full or loses its leader. Write-back may lose a new key."""
+        if self.mode == "none" and self.databases[self.db]["bytes_max"]:
             return call.may()
-        return self._fails_over(call, value.age.start_s, f"{key} was forgotten")
+        if self.mode != "none" and not any(self._may_be_missing(call, write) for write in self.older.get(key, [])):
+            return False
+        is_explained = self._may_be_missing(call, value)  # by its TTL
+        return not is_explained and self._fails_over(call, value.age.start_s, f"{key} was lost")
 
-    def _write_back(self, call: Call, key: str) -> None:
-        """Store some of a key's oldest writes. Only a failover can delay the rest."""
-        writes = self.unstored.pop(key, [])
-        if count := writes and call.either(range(len(writes) + 1)):
-            self.values[key], writes = writes[count - 1], writes[count:]
-            if self.values[key].data is None:
-                del self.values[key]
-        if writes and (key in self.values or any(write.data is not None for write in writes)):
-            self.unstored[key] = writes
-            if call.is_overdue(writes[0].age):
-                self._note_excuse(call, writes[0].age.start_s, f"a write of {key} was not written back in time")
+    def _lose_writes(self, call: Call, key: str) -> Value | None:
+        """A failover may lose the writes that are not stored yet. Return the older value that then returns, if any."""
+        survivors = [write for write in self.older.get(key, []) if self._may_exist(call, write)]
+        if not survivors or not self._fails_over(call, self.values[key].age.start_s, f"a write of {key} was lost"):
+            return None
+        del self.older[key]
+        self.values[key] = call.either(survivors)
+        return self.values[key]
 
-    def _lose_unstored(self, call: Call, key: str) -> None:
-        """A failover may lose the writes that are not stored yet. That matters unless the key is missing either way."""
-        writes = self.unstored.get(key)
-        if not writes or (key not in self.values and writes[-1].data is None):
-            return
-        if self._fails_over(call, writes[0].age.start_s, f"a write of {key} was lost"):
-            del self.unstored[key]
+    def _may_exist(self, call: Call, value: Value) -> bool:
+        return value.data is not None and (value.expiry is None or not call.is_overdue(value.expiry))
+
+    def _may_be_missing(self, call: Call, value: Value) -> bool:
+        left = self._time_left(call, value)
+        return value.data is None or (left is not None and left.lowest <= 0)
 
     def _expires_within(self, call: Call, value: Value, seconds: float) -> bool:
         left = self._time_left(call, value)
@@ -384,12 +413,11 @@ class CacheSpecification(Specification):
         return has_changed
 
     def _note_excuse(self, call: Call, since_s: float, loss: str) -> None:
-        self.excuse = self.excuse or Excuse(loss, since_s, call.end_s)
+        self.excuse = self.excuse or Excuse(loss, since_s, math.ceil(call.end_s))  # Rounding keeps the states few.
 
     def _review_excuse(self, call: Call) -> None:
         if excuse := self.excuse:
             has_kept_leader = call.has_kept_leaders(excuse.since_s, excuse.until_s)
-            ago = f"{call.start_s - excuse.until_s:.1f} s before this call"
-            require(not has_kept_leader, f"{excuse.loss} {ago}, although its shard had kept its leader")
+            require(not has_kept_leader, f"{excuse.loss} in the last seconds, although its shard had kept its leader")
             if call.start_s > excuse.until_s + EVIDENCE_S:
                 self.excuse = None

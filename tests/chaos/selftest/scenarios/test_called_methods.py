@@ -30,10 +30,10 @@ OWNERS = {name: classes[0] for name, classes in (CLASSES | RETURNED).items()} | 
 }
 SEQUENCES = {"queue": 3}
 """One sequence may receive no message, and then has none to extend or release. The bare run has at least sixteen."""
-CALLERS = re.compile(r"tenfold\.chaos\.selftest\.(scenarios\.|sequences\.|services\..*\.(journeys|operations)$)")
+CALLERS = re.compile(r"tenfold\.chaos\.selftest\.(scenarios\.|sequences\.|services\..*\.(journeys|\w*operations)$)")
 NOT_CALLED = {
     "It sends no request to a shard.": "blob.presign",
-    "It describes the nodes, so a fault may change its result.": "blob.locate cache.commands cache.stats",
+    "It describes the nodes, so a fault may change its result.": "blob.locate",
     "`lock.renew`, `run_once_every` or `hold` does this part of its work with it.": (
         "lock.Held.renew lock.Held.renew_and_let_expire lock.Held.when_lost"
     ),
