@@ -12,7 +12,14 @@ from collections.abc import Iterator, Mapping, Sequence
 from enum import Enum
 from typing import Any, NamedTuple
 
-from tenfold.chaos.selftest.sequences.replies import WRONG, Incomparable, fields_of, locate_difference, to_json
+from tenfold.chaos.selftest.sequences.replies import (
+    WRONG,
+    Incomparable,
+    fields_of,
+    is_wrong,
+    locate_difference,
+    to_json,
+)
 from tenfold.chaos.selftest.specification import Call, Forbidden, Refused, Specification, nearest
 from tenfold.cluster.errors import TenfoldError
 
@@ -39,9 +46,10 @@ class World(NamedTuple):
 class Difference(Exception):
     """No world allows a reply. `allowed` is the most similar reply that one does allow."""
 
-    def __init__(self, allowed: object, actual: object) -> None:
+    def __init__(self, allowed: object, actual: Any) -> None:
         super().__init__(allowed, actual)
-        self.allowed, self.actual = to_json(allowed, {}), to_json(actual, {})
+        self.allowed = to_json(allowed, {})
+        self.actual = actual if is_wrong(actual) else to_json(actual, {})  # A long reason must not become a digest.
 
 
 class Conformance:
