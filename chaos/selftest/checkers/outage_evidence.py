@@ -97,6 +97,7 @@ class OutageEvidence:
 
     def __init__(self, history: History) -> None:
         self._end_ns = history.end_ns
+        self._operations = history.operations
         timeout_s = history.header.cluster.get("election_timeout_s") or DEFAULT_TOPOLOGY.election_timeout_s
         self._silence_ns = round(SILENCE_TIMEOUTS * timeout_s * SECOND_NS)
         self._election_ns_max = round(ELECTION_TIMEOUTS_MAX * failover_unit_s(timeout_s) * SECOND_NS)
@@ -181,7 +182,7 @@ class OutageEvidence:
         obstacles = []
         for stretch in self._stretches:
             voter_sets = self._voters_at(shard, stretch.interval.start_ns)
-            assessment = assess_shard(voter_sets, stretch.failures, stretch.lost_peers, CUT_OFF, stretch.isolated)
+            assessment = self._assess(shard, stretch, voter_sets)
             health.append((stretch.interval, assessment))
             if not assessment.has_majority:
                 obstacles.append(Obstacle(OutageCause.NO_MAJORITY, stretch.interval, assessment.troubles))
@@ -197,6 +198,27 @@ class OutageEvidence:
                     if start_ns <= since_ns < end_ns
                 ]
         return obstacles
+
+    def _assess(self, shard: int, stretch: _Stretch, voter_sets: VoterSets) -> ShardHealth:
+        """During a move, the history does not say which set of voters is in force. An answer rules out a stoppage.
+
+        Answers in the second half of the stretch do not count, because a node is back before that is recorded.
+        """
+
+        def assess(sets: VoterSets) -> ShardHealth:
+            return assess_shard(sets, stretch.failures, stretch.lost_peers, CUT_OFF, stretch.isolated)
+
+        health = assess(voter_sets)
+        if health.has_majority or len(voter_sets) == 1:
+            return health
+        start_ns, middle_ns = stretch.interval.start_ns, sum(stretch.interval) // 2
+        if any(
+            (request.shard, request.type) == (shard, "ok")
+            and start_ns < request.invoked_ns < request.done_ns < middle_ns
+            for request in self._operations
+        ):
+            return max((assess([voters]) for voters in voter_sets), key=attrgetter("has_majority"))
+        return health
 
     def _voters_at(self, shard: int, time_ns: int) -> VoterSets:
         observations = self._voters[shard]

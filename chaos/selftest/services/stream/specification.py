@@ -318,7 +318,7 @@ class StreamsSpecification(Specification):
         """Each partition keeps its order. The next record is the oldest one at the front of any partition."""
         shown = _items(call.reply)
         queues = [self._range(call, number, start, until, shown) for number in self.partitions(call, topic, partition)]
-        merged = []
+        merged: list[object] = []
         while queues := [queue for queue in queues if queue]:
             preferred = shown[len(merged)] if len(merged) < len(shown) else {}
             for record in (queue[0] for queue in queues if queue[0].time_ms.value is None):
@@ -394,7 +394,8 @@ class StreamsSpecification(Specification):
         found, reply = self._topic(call), call.reply
         committed = found.offsets.setdefault(group, {})
         require("deliveries" in reply, "the consumer failed")
-        processed, failed = [], []
+        processed: list[Plain] = []
+        failed: list[Plain] = []
         for delivery in reply["deliveries"]:
             require(not failed or delivery["records"][0] == failed[0], "a failed record is delivered before any other")
             require(len({record["partition"] for record in delivery["records"]}) == 1, "a batch has one partition")

@@ -295,3 +295,11 @@ def test_the_advice_does_not_ask_for_what_the_run_had(kind, advises_kills, tmp_p
 def test_many_consecutive_shards_are_named_as_a_range():
     (line,) = outage_lines(explain_outages(history([wait(2, 4, shard=shard) for shard in range(1, 13)])))
     assert "shards 1 to 12 answered nothing for 2.0 s" in line
+
+
+@pytest.mark.parametrize(
+    ("requests", "cause"), [([wait(2.5, 2.6), wait(4, 5)], "unexplained"), ([wait(2.5, 10.1)], "no-majority")]
+)
+def test_a_moving_shard_that_answers_has_a_majority_in_its_old_voters(requests, cause):
+    move = Event(0, ns(1), CLUSTER, "ok", "voters", shard=1, voters=[["n1", "n2", "n3"], ["n1", "n2", "n4"]])
+    assert [found for found, _, _ in causes(requests, fault("kill", "n2 n4", 2, 10), [move])] == [cause]

@@ -294,9 +294,9 @@ def test_the_count_of_faults_names_lost_disks_and_changes_of_the_members():
     assert counted == "1 kill, 1 wiped disk, 1 cluster expansion, 1 destroyed node, 2 node removals, 1 drain"
 
 
-def starved_check(seconds):
+def starved_check(seconds, event="starved"):
     history = history_of(KEPT)
-    history.cluster_events = [Event(0, seconds * SECOND, CLUSTER, "info", "starved", occurred_ns=0)]
+    history.cluster_events = [Event(0, seconds * SECOND, CLUSTER, "info", event, occurred_ns=0)]
     return check_history(history, Path())
 
 
@@ -304,6 +304,7 @@ def test_an_overloaded_host_is_named_once_at_the_top():
     lines = [line for line in enumerate(last_screen(starved_check(7)).splitlines()) if "overload" in line[1]]
     assert [number for number, _ in lines] in ([1], [2]) and "for 50% of the run" in lines[0][1]
     assert "overload" not in last_screen(starved_check(0))
+    assert "for 50% of the run" in last_screen(starved_check(7, "contended"))
 
 
 def test_no_time_is_negative_and_the_charts_begin_with_the_timeline(tmp_path):
