@@ -48,7 +48,9 @@ LIFETIMES: tuple[Callable[[float], dict[str, float]], ...] = (
     lambda seconds: {"ttl": seconds + 2, "ahead": 2, "stale": 2},
 )
 """The options of a load whose value needs another after `seconds`."""
-CHANGES = ("put", "delete", "SET", "DEL", "APPEND", "prefix", "tag", "put in store", "delete from store")
+STORE_CHANGES = ("put in store", "delete from store")
+"""A database without a store gets them itself."""
+CHANGES = ("put", "delete", "SET", "DEL", "APPEND", "prefix", "tag", *STORE_CHANGES)
 LOADER_S = (0.3, 0.3, 1.5, 3.5)
 """The longest outlasts a lease that is not renewed."""
 INVALID_CALLS: tuple[tuple[str, dict[str, Any]], ...] = (
@@ -168,6 +170,12 @@ class CachedValues(SpecifiedTable):
     async def expire(self, key: str, value: str, seconds: float, in_store: bool = False) -> None:
         ttl = None if self.side.conditions.has_clock_faults else seconds  # A lull calls it regardless.
         await self._change("put in store" if in_store else "put", key, value, ttl=ttl)
+
+    @operation(Role.FILLS, 5, key=KEYS, value=VALUE, kind=STORE_CHANGES)
+    async def overwrite_in_store(self, key: str, value: str, kind: str) -> None:
+        """Change a key that the cache certainly has a copy of."""
+        await self._change("put", key, value)
+        await self._change(kind, key, f"{value}0")
 
     @operation(Role.CHANGES, 4, kind=CHANGES, key=KEYS, value=VALUE)
     async def change(self, kind: str, key: str, value: str) -> None:
