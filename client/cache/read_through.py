@@ -14,6 +14,7 @@ given up was only slow, so the client gives later loads twice that time.
 """
 
 import asyncio
+from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -35,6 +36,7 @@ REFRESH_PATIENCE_S = 10.0
 """How long a refresh in the background counts as a caller of its load."""
 POLL_S = 0.02
 """How often a client checks for the value while another client loads it."""
+ENDED_TOKENS_KEPT = 256
 
 Loader = Callable[[], Awaitable[Value] | Value]
 
@@ -136,6 +138,7 @@ class ReadThrough:
         self._sender = sender
         self._owner = b"%d" % draw_session_id(context.identity)
         self._loads: dict[bytes, _Load] = {}  # by the token of the lease
+        self._ended_tokens: deque[bytes] = deque(maxlen=ENDED_TOKENS_KEPT)
         self._polls: dict[tuple[int, bytes], asyncio.Event] = {}
         """The keys that another client is loading. Each event is set when the caller that polls has stopped."""
         self._refreshing: set[tuple[int, bytes]] = set()
@@ -210,8 +213,13 @@ class ReadThrough:
             self._refreshing.discard(request.db_and_key)
 
     async def _ask_for_lease(self, request: LoadRequest) -> _Offer:
+        """An offer can arrive after the load under its lease has ended. A new load could not store its value then."""
         refresh_ms = request.lifetime.stale_ms + request.lifetime.ahead_ms
-        return _Offer(*await self._execute(request, LEASE, self._owner, b"%d" % refresh_ms, *request.tags))
+        while True:
+            offer = _Offer(*await self._execute(request, LEASE, self._owner, b"%d" % refresh_ms, *request.tags))
+            if offer.token is None or offer.token not in self._ended_tokens:
+                return offer
+            await self._execute(request, RELEASE, offer.token)  # The load's own release may have failed.
 
     def _load_under(self, offer: _Offer, request: LoadRequest) -> _Load | None:
         """Return the load that runs under the offer's lease, if it has one, and start it if necessary."""
@@ -226,6 +234,7 @@ class ReadThrough:
                 if task.cancelled():
                     load.error = asyncio.CancelledError()
                 renewals.cancel()
+                self._ended_tokens.append(token)
                 self._loads.pop(token).settled.set()
 
             self._context.tasks(self._run(load, token), "cache-load").add_done_callback(end)

@@ -6,7 +6,7 @@ from contextlib import suppress
 import pytest
 
 from tenfold import TenfoldError
-from tenfold.client.cache.commands import LEASE_MS
+from tenfold.client.cache.commands import LEASE, LEASE_MS
 from tenfold.cluster.faults.kinds import Kind
 from tests.client.cache.cache_world import BOUND, DATABASES, DURABLE, IN_MEMORY, HeldLoader, returning
 
@@ -220,3 +220,20 @@ async def test_a_loader_that_is_slower_than_all_its_callers_fills_the_cache_in_t
     async with asyncio.timeout(30):
         while await load_impatiently(ann, slow) is None:
             pass
+
+
+async def test_a_late_offer_of_an_ended_lease_starts_no_second_loader(ann, monkeypatch):
+    first, second = HeldLoader("first"), HeldLoader("second")
+    loading = await first.start(ann, "key")
+    execute = ann.cache._read_through._execute
+
+    async def delay_offer(request, name, *arguments):
+        reply = await execute(request, name, *arguments)
+        if name == LEASE:
+            first.finish()
+            await loading
+        return reply
+
+    monkeypatch.setattr(ann.cache._read_through, "_execute", delay_offer)
+    second.finish()
+    assert await ann.cache.load("key", second.load) == b"first"

@@ -238,11 +238,11 @@ class CacheSpecification(Specification):
         value = self._find(call, key)
         if value and not self._expires_within(call, value, stale + ahead):
             return {"runs_loader": False, "reply": value.data}
+        if value is None and call.reply == {"runs_loader": False, "reply": WAITS}:
+            return ANY  # Even without another's lease, the caller may be slow. `keep_waiting` follows.
         lease = self.leases.get(key)
         if lease and not self._fails_over(call, lease.since_s, f"{key} got a second loader"):
             return {"runs_loader": False, "reply": value.data if value else WAITS}
-        if value is None and call.reply == {"runs_loader": False, "reply": WAITS}:
-            return ANY  # The caller may only be slow. `keep_waiting` follows.
         self.leases[key] = Lease(loader, ttl and ttl + stale, tags, value.tags if value else (), call.start_s)
         if value and ahead and not self._expires_within(call, value, stale):
             return {"runs_loader": True, "reply": value.data}
