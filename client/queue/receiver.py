@@ -103,7 +103,7 @@ class Receiver:
         receive = build_queue_op(QueueOp.RECEIVE, queue, key=key, count=request.limit, delay_ms=request.visibility_ms)
         while True:
             result = await self._requests.run_one(receive, request.deadline_s, release_abandoned)
-            should_repeat = result.has_more  # The whole batch consisted of dead letters, which were moved away.
+            should_repeat = result.has_more  # The step has only moved dead letters, or put messages in order.
             if result.intents:
                 deadline = self._transactions.deadline(request.deadline_s)
                 shard = self._transactions.shard_of(key)

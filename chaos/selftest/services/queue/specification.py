@@ -43,8 +43,6 @@ BYTES_PER_MESSAGE = 4096
 """What a receive adds to the size of each message."""
 DEFAULT_GROUP = "-"
 """The group of a message that a FIFO queue gets without one."""
-EXACT_PRIORITIES_MAX = 100
-"""If more messages with a priority become ready at once, some regain it only in later receives."""
 
 Record = dict[str, Any]
 Lane = tuple[int, object]
@@ -516,8 +514,6 @@ def _check_order(call: Call, queue: Queue, delivered: list[Message]) -> list[Mes
     """
     taken = set(delivered)
     waiting = [message for message in queue.messages if message not in taken]
-    if sum(message.priority > 0 for message in queue.messages) > EXACT_PRIORITIES_MAX:
-        return waiting
     first: dict[Lane, Message] = {}  # the one with the best claim among those that come later
     for message in [one for one in waiting if not one.hidden] + delivered[::-1]:
         other = first.setdefault(message.lane, message)

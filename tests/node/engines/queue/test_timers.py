@@ -151,6 +151,17 @@ def test_overdue_messages_come_by_priority_and_date(shard, monkeypatch, running_
     assert [body for _ in range(6) for body in shard.receive()] == [b"urgent", b"1", b"3", b"4", b"5"]
 
 
+@pytest.mark.parametrize("wait", ["delay_ms", "at_ms"])
+def test_the_order_is_exact_however_many_messages_become_ready_together(shard, wait):
+    start_ms = NOON_MS if wait == "at_ms" else 0
+    shard.run(*[send(b"low", priority=1, **{wait: start_ms + 1})] * 201)
+    shard.run(send(b"high", priority=9, **{wait: start_ms + 2}))
+    shard.now_ms += 10
+    shard.date_ms += 10
+    shard.run(send(b"new", priority=1))
+    assert shard.receive(count=203) == [b"high", *[b"low"] * 201, b"new"]
+
+
 def test_a_release_does_not_share_its_log_entry_with_a_large_message(shard):
     shard.run(send(bytes(2 << 20)), send(b"job", at_ms=NOON_MS + 1))
     shard.date_ms += 1
