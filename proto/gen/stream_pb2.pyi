@@ -159,6 +159,7 @@ class StreamOp(_message.Message):
     STARTS_AT_ZERO_FIELD_NUMBER: _builtins.int
     SWEPT_FIELD_NUMBER: _builtins.int
     FURTHER_PARTITIONS_FIELD_NUMBER: _builtins.int
+    KEEPS_ORDER_FIELD_NUMBER: _builtins.int
     kind: Global___StreamOp.Kind.ValueType
     topic: _builtins.str
     partition: _builtins.int
@@ -194,6 +195,10 @@ class StreamOp(_message.Message):
     """EXPIRE, and the participant that it adds: the partition gets a marker, but the producer may not write there
     before its own JOIN. The answer to LEFT sets it, once every node knows it.
     """
+    keeps_order: _builtins.bool
+    """OFFSET in a transaction: the offset does not replace one that was written after it. The logs of releases up to
+    0.12.0 lack it.
+    """
     @_builtins.property
     def further_partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___StreamPartitionName]:
         """JOIN: these partitions are added too. It is set only once every node knows it."""
@@ -218,10 +223,11 @@ class StreamOp(_message.Message):
         starts_at_zero: _builtins.bool = ...,
         swept: _builtins.bool = ...,
         further_partitions: _abc.Iterable[Global___StreamPartitionName] | None = ...,
+        keeps_order: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_expected", b"_expected", "_leader_epoch", b"_leader_epoch", "expected", b"expected", "leader_epoch", b"leader_epoch"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected", b"_expected", "_leader_epoch", b"_leader_epoch", "aggregate", b"aggregate", "always_marked", b"always_marked", "data", b"data", "epoch", b"epoch", "expected", b"expected", "further_partitions", b"further_partitions", "kind", b"kind", "leader_epoch", b"leader_epoch", "name", b"name", "number", b"number", "offset", b"offset", "partition", b"partition", "producer", b"producer", "records_outcome", b"records_outcome", "starts_at_zero", b"starts_at_zero", "swept", b"swept", "topic", b"topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected", b"_expected", "_leader_epoch", b"_leader_epoch", "aggregate", b"aggregate", "always_marked", b"always_marked", "data", b"data", "epoch", b"epoch", "expected", b"expected", "further_partitions", b"further_partitions", "keeps_order", b"keeps_order", "kind", b"kind", "leader_epoch", b"leader_epoch", "name", b"name", "number", b"number", "offset", b"offset", "partition", b"partition", "producer", b"producer", "records_outcome", b"records_outcome", "starts_at_zero", b"starts_at_zero", "swept", b"swept", "topic", b"topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__expected: _TypeAlias = _typing.Literal["expected"]  # noqa: Y015
     _WhichOneofArgType__expected: _TypeAlias = _typing.Literal["_expected", b"_expected"]  # noqa: Y015

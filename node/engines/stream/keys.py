@@ -42,6 +42,8 @@ OFFSET = b"o"
 """G, partition name -> StreamOp with the committed offset"""
 PENDING_OFFSET = b"q"
 """G, producer id, partition name -> StreamOp with an offset that an open transaction has written"""
+PENDING_ORDER = b"v"
+"""G, partition name -> the producers whose pending offsets are newer than the committed one, oldest first"""
 GROUP_MARKER = b"u"
 """G, producer id -> number and epoch of the latest transaction marker"""
 

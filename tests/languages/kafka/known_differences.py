@@ -60,9 +60,6 @@ KNOWN_DIFFERENCES = {
     "transactions": {
         # Kafka leaves out a partition whose only offset is pending. Tenfold reports UNSTABLE_OFFSET_COMMIT for it.
         "all pending offsets, stable=1": NO_ROWS,
-        # An offset takes effect with its transaction. Kafka keeps the one that was sent last, which would cost every
-        # commit a search of the pending offsets. Only a program with two writers for one offset can notice that.
-        "a plain commit during a transaction": "committed_offset: Kafka 10, Tenfold 9",
     },
     "topics": {
         # The topic is ready in the first response.

@@ -246,7 +246,7 @@ class Producers(TopicTable):
     async def add_offset(self, producer: str, offset: int) -> object:
         identity = await self._identity(producer)
         join = await self._run_by_name(self.prefix + producer, kind=StreamOp.JOIN, data=self.group.encode(), **identity)
-        fields = {"kind": StreamOp.OFFSET, "topic": self.topic, "offset": offset}
+        fields = {"kind": StreamOp.OFFSET, "topic": self.topic, "offset": offset, "keeps_order": True}
         return join.error or await self._run_by_name(self.group, **fields, **identity)
 
     @operation(Role.DRAINS, 4, producer=MEMBERS, commits=(True, False))

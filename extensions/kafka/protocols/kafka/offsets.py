@@ -149,6 +149,7 @@ class OffsetHandlers:
                 leader_epoch=_leader_epoch(row),
                 producer=producer_id,
                 epoch=epoch,
+                keeps_order=producer_id != 0,
             )
             for (topic, row), error in zip(_commit_rows(request), errors, strict=True)
             if error is None

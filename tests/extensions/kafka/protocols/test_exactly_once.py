@@ -68,6 +68,15 @@ async def test_a_stable_fetch_waits_for_the_end_of_the_transaction(commits):
         assert (await kafka.committed(require_stable=True)).committed_offset == (5 if commits else 3)
 
 
+async def test_a_transaction_does_not_replace_an_offset_that_was_committed_after_its_own():
+    async with kafka_world() as kafka:
+        producer = await kafka.begin("a")
+        assert not await send_offset(kafka, producer, {"group_id": "g"}, 9)
+        assert not await kafka.commit(10)
+        assert not await kafka.error(ApiKey.END_TXN, **producer, committed=True)
+        assert (await kafka.committed(require_stable=True)).committed_offset == 10
+
+
 async def test_offsets_need_an_open_transaction_of_the_current_epoch():
     async with kafka_world() as kafka:
         group = {"group_id": "g"}

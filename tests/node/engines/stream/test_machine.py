@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from tenfold.cluster.formats.record_batches import TRANSACTIONAL, split
-from tenfold.node.engines.stream import error_codes, machine, transactions
+from tenfold.node.engines.stream import error_codes, keys, machine, transactions
 from tenfold.node.engines.stream.partition import DELETE_COST_BYTES
 from tenfold.proto.gen.entry_pb2 import Request
 from tenfold.proto.gen.reset_pb2 import RestoredRows, ShardWipe
@@ -95,6 +95,34 @@ def begin_transaction(world):
     assert not world.append(transactional_batch(identity, 0, [1, 2])).error
     assert not world.run_twice(StreamOp.OFFSET, name="g", offset=5, **identity).error
     return identity
+
+
+@pytest.mark.parametrize(
+    ("steps", "offset", "offset_in_old_log"),
+    [
+        ("x=1 plain=2 x=commit", 2, 1),
+        ("plain=1 x=2 plain=1 x=commit", 1, 2),
+        ("x=1 plain=2 x=3 x=commit", 3, 3),
+        ("x=1 plain=-1 x=commit", None, 1),
+        ("x=1 y=2 x=commit y=commit", 2, 2),
+        ("x=1 y=2 y=commit x=commit", 2, 1),
+        ("x=1 y=2 y=abort x=commit", 1, 1),
+        ("x=1 y=2 x=3 x=commit y=commit", 3, 2),
+    ],
+)
+@pytest.mark.parametrize("keeps_order", [True, False])
+def test_the_offset_that_was_written_last_counts(steps, offset, offset_in_old_log, keeps_order):
+    world = World()
+    for writer, action in (step.split("=") for step in steps.split()):
+        producer = {"plain": 0, "x": 7, "y": 8}[writer]
+        if action in ("commit", "abort"):
+            world.run_twice(StreamOp.MARK, name="g", producer=producer, number=1, offset=int(action == "commit"))
+        else:
+            world.run(StreamOp.OFFSET, name="g", producer=producer, offset=int(action), keeps_order=keeps_order)
+    expected = offset if keeps_order else offset_in_old_log
+    rows = [StreamOp(topic="t", offset=expected)] if expected else []
+    assert list(world.query(StreamQuery.OFFSETS, name="g").rows) == rows
+    assert not {keys.PENDING_OFFSET, keys.PENDING_ORDER} & world.row_kinds().keys()
 
 
 def transactional_batch(identity, sequence, times=(1,)):
