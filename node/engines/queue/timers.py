@@ -12,7 +12,13 @@ EXAMINED_QUEUES_MAX = 500
 
 
 def timer_ends_ms(sql: Sql, after_ms: int) -> Iterator[int]:
-    """Yield when the next message becomes visible or expires, and when the next deduplication id does."""
+    """Yield when the next message becomes visible or expires, and when the next deduplication id does.
+
+    A message's age counts as a timer that ends when it has doubled. The shard thus commits its time ever more rarely,
+    and a failover takes as little from an age as from a timer of that duration.
+    """
+    if (newest_id := sql("SELECT max(id) FROM message").get) is not None:
+        yield after_ms + max(0, after_ms - sent_at_ms(sql, newest_id)) + 1
     rows = sql(
         """SELECT settings, (SELECT min(due) FROM message WHERE queue=name AND due>? AND due<?)
            FROM queue_length LEFT JOIN queue USING(name) WHERE length>0 LIMIT ?""",

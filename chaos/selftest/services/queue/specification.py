@@ -12,6 +12,7 @@ from typing import Any
 
 from tenfold.chaos.selftest.specification import (
     ANY,
+    MARGIN_SHARE,
     Between,
     Call,
     Chosen,
@@ -105,16 +106,14 @@ class Queue:
             return 0
         return float(min((self.settings["backoff"] or 0) * 2 ** (message.tries - 1), self.settings["backoff_max"]))
 
-    def configure(self, call: Call, passed: Record) -> None:
+    def configure(self, passed: Record) -> None:
         """A new retention also applies to the present messages, but brings no expired one back."""
         settings = self.settings | passed
         _refuse_if(settings["retention"] and settings["delay"] >= settings["retention"])
         if (seconds := settings["retention"]) != self.settings["retention"]:
             timers: dict[int, Timer] = {}  # The messages of one call expire together.
             for message in self.messages:
-                counted_from_s = message.expiry.end_s if message.expiry else call.end_s  # See `_age`.
-                expiry = seconds and Timer(seconds, message.age.start_s, counted_from_s)
-                message.expiry = timers.setdefault(id(message.age), expiry)
+                message.expiry = seconds and timers.setdefault(id(message.age), replace(message.age, seconds=seconds))
         self.settings, self.is_created = settings, True
         for message in self.messages:
             self.adopt(message)
@@ -192,7 +191,7 @@ class QueuesSpecification(Specification):
                 raise Refused("ALREADY_EXISTS")
             return
         _refuse_if(fifo and any(message.priority or passed.get("partitions", 1) > 1 for message in queue.messages))
-        queue.configure(call, passed)
+        queue.configure(passed)
 
     def change(
         self,
@@ -213,7 +212,7 @@ class QueuesSpecification(Specification):
         queue = self._existing(call, name)
         growth = passed.get("partitions", queue.settings["partitions"]) - queue.settings["partitions"]
         _refuse_if(growth < 0 or (growth and queue.settings["fifo"]))
-        queue.configure(call, passed)
+        queue.configure(passed)
 
     def purge(self, call: Call, queue: str) -> None:
         purged = self._existing(call, queue)
@@ -554,9 +553,9 @@ def _require_none_ready(call: Call, messages: list[Message]) -> None:
 
 
 def _age(call: Call, message: Message) -> Between:
-    """A failover may lose the time for which a shard was idle, unless a timer such as a retention was running."""
-    lowest = message.expiry.seconds - call.time_left(message.expiry).highest if message.expiry else 0
-    return Between(lowest, -call.time_left(message.age).lowest)
+    """An age may lag by as much as a timer of that duration may be late."""
+    left = call.time_left(message.age)
+    return Between(-left.highest * (1 - MARGIN_SHARE), -left.lowest)
 
 
 def _describe(message: Message, **fields: object) -> Fields:

@@ -58,13 +58,24 @@ async def test_a_new_leader_continues_a_timer(world, ops, restarts_all, visible)
 
 
 @pytest.mark.virtual_time
-async def test_a_shard_commits_the_end_of_its_last_timer_and_then_rests(world):
+async def test_a_new_leader_continues_the_age_of_a_message(world):
+    await commit(world, send())
+    await world.advance_time(3)
+    await world.crash((await world.wait_for_leader()).config.node)
+    await world.wait_for_leader()
+    (message,) = (await commit(world, receive(clock_ms=NOON_MS))).messages
+    assert NOON_MS - message.history.sent_ms >= 2700
+
+
+@pytest.mark.virtual_time
+async def test_a_shard_commits_the_end_of_its_last_timer_and_rests_once_it_is_empty(world):
     await commit(world, send(delay_ms=1000))
     replica = first_replica(await world.wait_for_leader())
     sent_ms = replica.applier.time_ms
     await world.advance_time(1.5)
-    index = replica.state.applied_index
     assert replica.applier.time_ms >= sent_ms + 1000
+    await commit(world, QueueOp(kind=QueueOp.PURGE, queue="q"))
+    index = replica.state.applied_index
     await world.advance_time(1.5)
     assert replica.state.applied_index == index
 
@@ -106,12 +117,14 @@ def test_each_kind_of_timer_is_reported_until_it_has_ended(shard, monkeypatch):
     assert shard.time_to_next_timer_ms() is None
     shard.run(create(kept_ms=HOUR_MS), send(delay_ms=50, dedup_id="id"), send(at_ms=NOON_MS + 10))
     ends_ms, started_ms = [], shard.now_ms
-    while wait_ms := shard.time_to_next_timer_ms():
-        shard.now_ms += wait_ms
+    while shard.now_ms < started_ms + 2 * HOUR_MS:
+        shard.now_ms += shard.time_to_next_timer_ms()
         ends_ms.append(shard.now_ms - started_ms)
-    assert ends_ms == [50, DEDUPLICATION_WINDOW_MS + 2, HOUR_MS + 2]
+    assert {50, DEDUPLICATION_WINDOW_MS + 2, HOUR_MS + 2} <= set(ends_ms)
+    assert len(ends_ms) < 30 and shard.time_to_next_timer_ms() == ends_ms[-1] + 1, "an age only has to double"
     monkeypatch.setattr(timers, "EXAMINED_QUEUES_MAX", 1)
     shard.run(QueueOp(queue="other"))
+    shard.now_ms += 1000
     assert shard.time_to_next_timer_ms() == 1, "the queues that were not examined may have timers"
 
 

@@ -1,4 +1,4 @@
-"""A message's age may miss idle time before a failover, but only while no retention counts it."""
+"""A message's age is as exact as a timer, with or without a retention."""
 
 import pytest
 
@@ -17,12 +17,12 @@ def peek_after_ten_seconds(age, retention):
     conformance.check(Request("peek", ["q"], {}), Call(10, 10, {"messages": [message], "cursor": None}))
 
 
-@pytest.mark.parametrize(("age", "retention"), [(4, None), (10, 60)])
+@pytest.mark.parametrize(("age", "retention"), [(9, None), (10, 60)])
 def test_an_allowed_age_conforms(age, retention):
     peek_after_ten_seconds(age, retention)
 
 
-@pytest.mark.parametrize(("age", "retention"), [(4, 60), (11, None)])
+@pytest.mark.parametrize(("age", "retention"), [(4, 60), (8, None), (11, None)])
 def test_a_wrong_age_is_a_difference(age, retention):
     with pytest.raises(Difference):
         peek_after_ten_seconds(age, retention)
