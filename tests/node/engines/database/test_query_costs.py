@@ -136,6 +136,8 @@ REQUESTS = {
     **{f"{verb}: {name}": partial(run, name=name) for verb, run in FOR_EACH_BUCKET.items() for name in BUCKETS},
     "open the stores": lambda shard: type(shard.database)(shard.connection),
     "send to a full queue": send_to_full_queue,
+    "purge a queue that only a send has created": lambda shard: shard.queue("PURGE", "in flight", known=True),
+    "check a bucket's policy": lambda shard: shard.ask_blob("LIST", "keys", caller="user"),
     "receive after an old leader": receive_after_old_leader,
     "create and drop a queue": lambda shard: (shard.create_queue("new", fifo=True), shard.queue("DROP", "new")),
     "move a later batch": lambda shard: shard.queue("REDRIVE", "groups in flight", other="q", after_id=shard.last_id),
