@@ -129,7 +129,7 @@ async def _run_part(name: str, rounds: int, window_s: float) -> list[Document]:
 
 def _leave_open(entry: Document) -> Document:
     """Withdraw the verdict on a figure that a busy host has distorted."""
-    return entry if entry["skipped"] else entry | {"met": None, "verdict": Verdict.OPEN.value, "warning": BUSY_REASON}
+    return entry if entry["skipped"] else {**entry, "met": None, "verdict": Verdict.OPEN.value, "warning": BUSY_REASON}
 
 
 @command(app, interrupted=INTERRUPTED)

@@ -6,7 +6,7 @@ fixed sequences of steps, such as a restart of every node in turn.
 
 import asyncio
 import itertools
-from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, field
 from functools import partial
@@ -41,7 +41,7 @@ from tenfold.chaos.selftest.progress import Notice, Phase
 from tenfold.chaos.selftest.recovery.monitor import RecoveryMonitor
 from tenfold.chaos.selftest.scenarios.failovers import FailoverProbes
 from tenfold.chaos.selftest.service import CORE_SERVICES
-from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, run_together
+from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, Work, run_together
 from tenfold.client.core.tasks import cancel_and_wait
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.local_cluster import LocalCluster
@@ -79,7 +79,7 @@ class FaultPhase:
     progress: Progress
     must_end: asyncio.Event = field(default_factory=asyncio.Event)
     """Once it is set, no further fault begins."""
-    inspect: Callable[[], Awaitable[None]] = _do_nothing
+    inspect: Callable[[], Work] = _do_nothing
     """Checks that the cluster has made up for the faults of the tour so far. The workloads rest."""
     moments: Mapping[Moment, FailoverProbes] = field(default_factory=dict)
     """The moments to stage, with their probes."""

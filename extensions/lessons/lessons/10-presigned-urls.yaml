@@ -39,4 +39,4 @@ steps:
 conclusion: >
   Anyone who has a presigned URL can use it, as often as they like, until it expires. Keep that time short.
   `tenfold example photos` is a whole photo service that works this way.
-reading: [blobs, s3-access]
+reading: [blobs, buckets]

@@ -39,4 +39,4 @@ steps:
 conclusion: >
   "bakkery" has the edit distance 1 from "bakery": one letter must be inserted, deleted or replaced. The analyzer decides
   what can be found, and it runs when a document is written. To change it, you must index everything again.
-reading: [search, search-mappings]
+reading: [search]

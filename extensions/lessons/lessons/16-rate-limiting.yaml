@@ -44,4 +44,4 @@ steps:
 conclusion: >
   Ann is limited wherever she comes from, and Bob is not affected. The counters are replicated, so the limit also holds
   across several gateways. Requests without a login can only be counted by address, or filtered by a firewall.
-reading: [edge, firewall]
+reading: [edge]

@@ -40,4 +40,4 @@ steps:
 conclusion: >
   Now the count is right, but on a live stream every result would come two minutes after its window. The point up to
   which a processor considers its input complete is called the watermark. It trades completeness against delay.
-reading: [streams, spark-and-flink]
+reading: [streams, compatibility]

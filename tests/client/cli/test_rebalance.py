@@ -28,6 +28,7 @@ class FakeLocalCluster:
         self.moving = []
         self.stuck = ""
         self.settings = SimpleNamespace(entry=lambda node: SimpleNamespace(node=node, zone=""), replication_factor=3)
+        self.nodes = ["n1", "n2", "n3"]
         self.addresses = {"n4": "h:4"}
 
     async def add(self, count, zones):

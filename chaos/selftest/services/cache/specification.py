@@ -300,7 +300,7 @@ class CacheSpecification(Specification):
             "jitter": jitter,
         }
         settings = self.databases[db] | {name: setting for name, setting in changes.items() if setting is not None}
-        prefix = settings["store"]
+        prefix = str(settings["store"])
         _refuse_unless(bool(prefix) == (settings["write"] in BOUND_MODES))
         _refuse_unless(len(prefix) <= STORE_PREFIX_CHARACTERS_MAX and not prefix.startswith(("~", "{")))
         taken = [other["store"] for number, other in self.databases.items() if number != db and other["store"]]

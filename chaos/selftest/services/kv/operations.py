@@ -370,10 +370,10 @@ class Transactions(QueueTable):
                 calls.append((kind, (self._tags[side] + key,), {}))
             elif kind != "ack":
                 calls.append(("put", (self._tags[side] + key, expand(value)), {} if kind == "put" else {"ttl": LONG_S}))
-            elif (
-                self._received[side] and (ack := (kind, (count_back(self._received[side], position),), {})) not in calls
-            ):
-                calls.append(ack)
+            elif self._received[side]:
+                message = count_back(self._received[side], position)
+                if (kind, (message,), {}) not in calls:
+                    calls.append((kind, (message,), {}))
         name = f"{self.prefix}{next(self._serials)}" if token else ""
 
         async def run_block() -> None:

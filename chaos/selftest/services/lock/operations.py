@@ -250,9 +250,10 @@ class Locks(SpecifiedTable):
 
         async def run() -> object:
             try:
-                return await self.side.client.lock.run_once_every(name, work, every=PERIOD_S)
+                await self.side.client.lock.run_once_every(name, work, every=PERIOD_S)
             except _HasRun as result:
                 return result.args[0]
+            return None
 
         for _ in range(2):
             await self.check("run_once_every", self._within(2 * PERIOD_S, run()), name, None, every=PERIOD_S)

@@ -18,6 +18,7 @@ from tenfold.client.queue.operations import Message
 MAX_RECEIVES = 2
 """One delivery before the failover, and one after it."""
 MOVE_PAUSE_S = 0.3
+RECEIVE_WAIT_S = 6.0
 
 queue_guarantee = partial(Guarantee, service="queue", advice=ADD_FAILOVERS)
 
@@ -50,7 +51,7 @@ REPLACED_PROBES = {
 
 async def _receive(trial: Trial, queue: str) -> Message:
     """Receive the message that a probe needs for its next step. Without one, another guarantee is at stake."""
-    message = await trial.client.queue.receive(queue, visibility=ENDLESS_S, wait=steps.SPANNING_TIMER_S)
+    message = await trial.client.queue.receive(queue, visibility=ENDLESS_S, wait=RECEIVE_WAIT_S)
     if message is None:
         raise NoOccasion(f"{queue} delivered no message")
     return message

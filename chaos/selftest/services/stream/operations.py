@@ -222,7 +222,8 @@ class Topics(SpecifiedTable):
     @operation(Role.READS, until=Maybe(_position), snapshots=Maybe(["records"]))
     async def replay(self, **options: Any) -> None:
         options = await self._positions(**options)
-        replay = self.client.stream.replay(self._topic, _keep_fields, [], **options)
+        initial: list[object] = []
+        replay = self.client.stream.replay(self._topic, _keep_fields, initial, **options)
         await self.check("replay", replay, self._topic, None, [], **options)
 
     # -- consumer groups -----------------------------------------------------------------------------------------------

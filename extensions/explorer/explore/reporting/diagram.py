@@ -169,7 +169,7 @@ def _draw(title: str, rows: Sequence[Row], steps: Mapping[Request, int]) -> Bloc
     """
     lifelines = _lifelines(rows)
     line_of = {lifeline: 2 * number for number, lifeline in enumerate(lifelines, 1)}
-    cells = []
+    cells: list[Block] = []
     for (name, is_actor), line in line_of.items():
         style = f"grid-area: 1 / {line} / 2 / {line + 1}"
         cells.append(element("b.actor" if is_actor else "b.service", name, style=style))
