@@ -264,10 +264,15 @@ class KeysSpecification(Specification):
         _validate({"key": key})
         self._fence_read([self._shard(key)], consistency, if_fence)
         if consistency in ("stale", "eventual"):
-            values = [write.value for write in self.log if write.key == key and write.value is not None]
-            return OneOf(None, *(Fields(value=value) for value in values))
+            writes = [write for write in self.log if write.key == key and write.value is not None]
+            return OneOf(None, *map(self._read_stale, writes))
         write = self._find(call, key)
         return write and Fields(value=write.value, version=write.version, ttl=_ttl(call, write), stale_ms=0)
+
+    def _read_stale(self, write: Write) -> Fields:
+        """A replaced value has an age. `stale_ms` omits the network's latency, so `kv-stale-age` checks how much."""
+        version = write.version.value or Between((write.version.above or 0) + 1)  # `OneOf` would fix a `Chosen`.
+        return Fields(value=write.value, version=version, stale_ms=Between(0 if write is self.keys[write.key] else 1))
 
     def get_many(
         self, call: Call, keys: list[str], *, consistency: str = "linearizable", if_fence: Fence = None
