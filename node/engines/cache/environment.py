@@ -1,17 +1,18 @@
 """What all parts of a node's cache engine share: its clocks, its memory, the databases' settings and its tasks."""
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from itertools import count
 from random import Random
 
 from tenfold.client.cache import DATABASES, default_settings
-from tenfold.client.cache.settings import DEFAULT_KEY_PREFIX, MEMCACHED_DATABASE
+from tenfold.client.cache.settings import DEFAULT_KEY_PREFIX, MEMCACHED_DATABASE, PERSISTED_MODES
 from tenfold.cluster.limits import MIB
 from tenfold.cluster.ring.ring import shard_of
 from tenfold.node.engines.cache.change_feed import ChangeFeed
 from tenfold.node.engines.cache.memory.memcached import MemcachedState
 from tenfold.node.engines.cache.memory.usage import NodeMemory
+from tenfold.node.engines.cache.persistence.clock import BoundClock
 from tenfold.node.engines.cache.reply import (
     PendingReply,
     TaskReply,
@@ -55,7 +56,8 @@ class Environment:
         self.node_clock = node.ports.clock
         self.monotonic = self.node_clock.monotonic
         self.clock = self.node_clock.wall_ms
-        """Returns the wall-clock time in milliseconds, by which keys expire."""
+        """Returns the wall-clock time in milliseconds, by which keys expire, except in a bound database."""
+        self._bound_clock = BoundClock(node.peers.cluster_clock)
         self.random = Random(node.ports.random.randrange(0, 1 << SEED_BITS))
         self.limits = node.limits
         self.slices = node.ports.slices
@@ -87,17 +89,29 @@ class Environment:
         """Return whether a database commits every command to the Raft log of a single shard."""
         return self.settings[db].write == "durable"
 
+    def clock_of(self, db: int) -> Callable[[], int]:
+        """Return the clock by which the keys of a Redis database expire."""
+        return self._bound_clock.now_ms if self.settings[db].write in PERSISTED_MODES else self.clock
+
     def shard_of_key(self, db: int, key: bytes) -> int:
         """Return a key's shard. A key that is persisted in the key-value store has the same shard there."""
         return shard_of(self.key_prefixes[db] + key, self.shard_count)
 
     def tick(self) -> None:
-        """Do the periodic work that belongs to no shard: drop silent followers, free deleted values, and evict keys."""
+        """Do the periodic work that belongs to no shard."""
+        self._synchronize_bound_clock()
         self.changes.drop_silent_followers()
         if self.memory.lazy_free.pending:
             self.spawn(self.slices.run(self.memory.lazy_free.free()))
         if self.memory.over_limit:
             self.memory.evict(BACKGROUND_EVICTION_STEPS)
+
+    def _synchronize_bound_clock(self) -> None:
+        if step_ms := self._bound_clock.synchronize():
+            for pool in self.memory.pools.values():
+                for space in pool.spaces:
+                    if space.store is not None:
+                        space.expiries = {key: expiry_ms + step_ms for key, expiry_ms in space.expiries.items()}
 
     # Background tasks
 

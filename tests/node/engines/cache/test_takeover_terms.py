@@ -13,6 +13,7 @@ from tenfold.node.engines.cache.engine import CacheEngine
 from tenfold.node.engines.cache.environment import DEADLINE_S
 from tenfold.node.engines.cache.errors import unknown_command
 from tenfold.node.engines.cache.sharding import shard_state
+from tenfold.node.transport.cluster_clock import ClusterClock
 from tests.waiting import advance_time
 
 pytestmark = pytest.mark.virtual_time
@@ -35,6 +36,7 @@ class Leaders:
         host.node.ports.random = Random(1)
         host.node.config.node = name
         host.node.ports.clock = LoopClock()
+        host.node.peers.cluster_clock = ClusterClock(host.node.ports.clock, lambda: False)
         host.node.shards = SimpleNamespace(data_shards=1, replicas={1: MagicMock(shard=1, previous_terms={})})
         engine = self.engines[name] = CacheEngine(host)
         engine.links.internal_commands = {b"_GIVE": engine.handover.on_hand_over}
