@@ -11,11 +11,12 @@ from tenfold.chaos.nemesis.schedules.rounds import STEP_TIMEOUT_S, FaultRounds
 from tenfold.client.core.tasks import cancel_and_wait
 from tenfold.cluster.faults.kinds import Direction, Kind
 from tenfold.cluster.faults.rule import Rule
-from tenfold.cluster.ring.shard_map import LEARNER
+from tenfold.cluster.ring.shard_map import LEARNER, shards_on
 from tenfold.cluster.ring.zones import zones_of
 from tenfold.cluster.topology import Topology
 
 POLL_S = 0.03
+MOVED_POLL_S = 0.25
 NEWS_DELAY_TIMEOUTS = 0.4
 """The delay of the messages to a learner, in election timeouts. It is killed before its promotion arrives."""
 PROMOTION_TIMEOUT_S = 5.0
@@ -37,18 +38,28 @@ class Replacements(FaultRounds):
         leaving = self._random.choice(self._random.choice(shard_map.shards[1:]).replicas).node
         await self._replace(leaving, self._move)
         self._keep_log(leaving)
-        await self._steps.run("remove", leaving, self._cluster.remove(leaving), within_s=STEP_TIMEOUT_S)
+        with self.resting():
+            await self._steps.run("remove", leaving, self._cluster.remove(leaving), within_s=STEP_TIMEOUT_S)
 
     async def _replace(self, leaving: str, move: Callable[[str], Awaitable[object]]) -> None:
         """Add a node in the zone of the one that is leaving, and then run `move` for the latter."""
         zone = zones_of(await self._cluster.fetch_shard_map()).get(leaving)
         adding = self._cluster.add(1, [zone] if zone else [])
-        (added,) = await self._steps.run("add", "1 node", adding, within_s=STEP_TIMEOUT_S)
+        with self.resting():
+            (added,) = await self._steps.run("add", "1 node", adding, within_s=STEP_TIMEOUT_S)
         note = f"in place of {leaving}"
         await self._steps.run(self.evidence, added, move(leaving), within_s=3 * STEP_TIMEOUT_S, note=note)
 
     async def _move(self, leaving: str) -> None:
-        await self._cluster.drain(leaving)
+        """The clients rest once the replicas have moved. Beside them, blobs' files take minutes on a slow host."""
+
+        async def have_replicas_moved() -> bool | None:
+            await asyncio.sleep(MOVED_POLL_S)
+            return None if shards_on(await self._cluster.shard_map(), leaving) else True
+
+        if await self._drain_until(leaving, have_replicas_moved):
+            with self.resting():
+                await self._cluster.drain(leaving)
 
     async def _drain_until[T](self, leaving: str, find: Callable[[], Awaitable[T | None]]) -> T | None:
         """Begin a drain, and return the first result of `find`, or None if the drain ends first. It goes on."""

@@ -8,7 +8,7 @@ the cluster has as many nodes as before, and every shard is fully replicated.
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Container, Sequence
-from contextlib import AbstractAsyncContextManager, suppress
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext, suppress
 from typing import TYPE_CHECKING, Protocol
 
 from tenfold.chaos.base.convergence import wait_until_converged
@@ -72,6 +72,8 @@ class FaultRounds:
     """Returns whether no further round may start."""
     exercise: Callable[[], Awaitable[None]] = staticmethod(lambda: asyncio.sleep(0))
     """Runs the generated steps that are due after a fault, if the run has a budget for them."""
+    resting: Callable[[], AbstractContextManager[None]] = nullcontext
+    """Lets the clients rest, if the run shares the host among many."""
     crashed_nodes: Container[str] = ()
     """The nodes that have crashed so far. A round does not wait for one that is down."""
 

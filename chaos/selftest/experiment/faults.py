@@ -143,6 +143,7 @@ class FaultPhase:
         rounds.has_extensions = not set(options.workloads).issubset(CORE_SERVICES)
         rounds.must_end = self.must_end.is_set
         rounds.exercise = partial(self._sharing.sprint, self.must_end.is_set)
+        rounds.resting = self._sharing.resting
         rounds.crashed_nodes = self.monitor.crashed_nodes
         effects = step_named(rounds.evidence).effects
         await run_together(workload.before_rounds(effects) for workload in self.workloads)
