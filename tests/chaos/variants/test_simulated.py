@@ -21,7 +21,7 @@ timeline: [{at: 500ms, for: 3s, fault: pause, target: leader}]
 HOLDER = """
 cluster: {nodes: 3, shards: 1}
 duration: 4s
-timeline: [{at: 500ms, fault: kill-holder}]
+timeline: [{at: 2s, fault: kill-holder}]
 """
 
 
@@ -66,9 +66,15 @@ def test_the_figures_follow_the_sync_time_and_not_the_process_that_simulates(com
 
 
 @pytest.mark.long
-def test_the_lock_of_a_killed_holder_passes_on_within_its_ttl(compare):
+def test_the_lock_of_a_killed_holder_passes_on_within_its_ttl(compare, tmp_path):
     short, long = (figures["lock_wait_ms"]["median"] for figures in compare(HOLDER, "a.yaml --lock-ttl 1s,3s --seed 1"))
     assert 500 < short < 1300 and 2000 < long < 3300
+    lines = (tmp_path / "out/lock-ttl-3s/run-1/history.jsonl").read_text().splitlines()[1:]
+    events = [event for event in map(json.loads, lines) if event["type"] == "ok"]
+    kill_ns = next(event["time"] for event in events if event["f"] == "kill-holder")
+    before = [event for event in events if event["time"] < kill_ns]
+    writes = [event for event in before if event["f"] == "put" and "/entry0" in event["key"]]
+    assert len(writes) == 2 and sum(event["f"] == "census" for event in before) <= 3, "the load must be light"
 
 
 @pytest.mark.long

@@ -25,6 +25,8 @@ from tenfold.proto.gen.lock_pb2 import LockAnswer, LockCommand, LockEndLease, Lo
 
 CENSUS = "census"
 INTERVAL_S = 0.25
+COMPARED_INTERVAL_S = 1.0
+"""The interval under the light load of a comparison."""
 FINAL_CENSUSES_MAX = 64
 FINAL_MARGIN_S = 5.0
 """The final censuses span at least this much more than the workload's longest TTL and lock-delay together."""
@@ -100,11 +102,11 @@ class CensusTaker:
         self._recorder = recorder
         self._query = LockQuery(list=LockList(prefix=prefix))
 
-    async def run(self, shard: int) -> None:
+    async def run(self, shard: int, interval_s: float) -> None:
         """Take censuses until cancelled. All shards keep the same beat, so that their requests share calls."""
         while True:
-            await asyncio.sleep(INTERVAL_S / 4)
-            await asyncio.sleep(-self._context.clock.monotonic() % INTERVAL_S)
+            await asyncio.sleep(interval_s / 4)
+            await asyncio.sleep(-self._context.clock.monotonic() % interval_s)
             with suppress(TenfoldError):
                 await self._take(shard, is_final=False)
 

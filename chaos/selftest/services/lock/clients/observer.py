@@ -4,7 +4,7 @@ import asyncio
 import itertools
 from collections.abc import Iterable
 
-from tenfold.chaos.selftest.services.lock.clients.census import CensusTaker
+from tenfold.chaos.selftest.services.lock.clients.census import COMPARED_INTERVAL_S, INTERVAL_S, CensusTaker
 from tenfold.chaos.selftest.services.lock.clients.names import Resource, lock_prefix, probe_resources
 from tenfold.chaos.selftest.services.lock.clients.probes import (
     DELAY_MS,
@@ -49,7 +49,8 @@ class Observer(LockClients):
         await super().open()
         feeds = FeedRecorder(self._slot.client._context, self.recorder, lock_prefix(self._context.seed))
         self._background_tasks.append(self._slot.start(feeds.run(), "feeds"))
-        self._census_tasks = [self._slot.start(self._census.run(shard), "census") for shard in self._shards]
+        every_s = COMPARED_INTERVAL_S if self._context.is_compared else INTERVAL_S
+        self._census_tasks = [self._slot.start(self._census.run(shard, every_s), "census") for shard in self._shards]
 
     async def run(self) -> None:
         await self.run_clients([super().run(), self.run_probes()])

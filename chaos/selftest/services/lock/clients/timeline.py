@@ -33,6 +33,8 @@ SHARDS_MAX = 12
 """An entry without a target has a lock in each of the first so many shards."""
 ZONE_SHARDS_MAX = 4
 """The same for the holder of a zone, where the run also measures latency."""
+COMPARED_ZONE_SHARDS_MAX = 2
+"""A comparison starts two holders in every zone at once, and all of them renew throughout the run."""
 WRITE_EVERY_S = 0.5
 SUCCESSION_S = 15.0
 """Beyond the TTL, a zone stays lost for at most this long to let its locks pass on."""
@@ -45,16 +47,20 @@ class Assignment(msgspec.Struct, frozen=True):
     ttl_ms: int
     delay_ms: int
     zone: str = ""
+    keeps_writing: bool = True
+    """Otherwise the holder writes only when it gets a lock, and when it has lost it."""
 
 
 def assign_locks(entry: Entry, position: int, context: WorkloadContext, ttl_ms: int | None) -> Assignment:
     """Choose the locks of an entry. A target only selects the shard, because the checker needs names of its own."""
     zone = zone_of_holder(entry)
-    shards = list(range(1, min(context.shards, ZONE_SHARDS_MAX if zone else SHARDS_MAX) + 1))
+    zone_shards_max = COMPARED_ZONE_SHARDS_MAX if context.is_compared else ZONE_SHARDS_MAX
+    shards = list(range(1, min(context.shards, zone_shards_max if zone else SHARDS_MAX) + 1))
     if entry.target.startswith(LOCK_ROLE):
         shards = [shard_of(entry.target.removeprefix(LOCK_ROLE).encode(), context.shards)]
     resources = [probe_resources(context.seed, f"entry{position}", shard, context.shards)[0] for shard in shards]
-    return Assignment(resources, ttl_ms or DEFAULT_TTL_MS, round(1000 * (entry.amount_s or 0)), zone)
+    delay_ms = round(1000 * (entry.amount_s or 0))
+    return Assignment(resources, ttl_ms or DEFAULT_TTL_MS, delay_ms, zone, keeps_writing=not context.is_compared)
 
 
 def choose_waiter(slot_zones: Sequence[str], holder_zone: str, cut_zones: Collection[str]) -> int:
@@ -76,20 +82,22 @@ async def keep_locks(clients: LockClients, assignment: Assignment, report_ready:
             if not_granted == {resource}:
                 report_ready()
             not_granted.discard(resource)
-            await _write_until_lost(clients, holder)
+            await _write_until_lost(clients, holder, keeps_writing=assignment.keeps_writing)
             await holder.leave()
 
     await run_together(map(keep, assignment.resources))
 
 
-async def _write_until_lost(clients: LockClients, holder: Actor) -> None:
+async def _write_until_lost(clients: LockClients, holder: Actor, *, keeps_writing: bool) -> None:
     """The last write follows the loss, like that of a program that was paused after it had checked its lock.
 
     A holder that is cut off repeats it until it gets an answer.
     """
+    was_answered = False
     while True:
         is_lost = not holder.held.remaining_s
-        was_answered = await holder.write_both()
+        if keeps_writing or is_lost or not was_answered:
+            was_answered = await holder.write_both()
         if (is_lost and was_answered) or await clients.wait_for_stop(WRITE_EVERY_S):
             return
 
