@@ -53,6 +53,8 @@ class Entry:
     bytes_per_s: int = LIMIT.parse(LIMIT.typical)
     """The `limit` of a bandwidth fault."""
     percent: float = float(PERCENT.typical)
+    optional: bool = False
+    """Whether the run is conclusive even if this finds its holder without a lock. A file cannot set it."""
 
     @property
     def targets(self) -> tuple[str, ...]:

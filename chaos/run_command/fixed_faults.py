@@ -73,7 +73,7 @@ def _lose_zones(zones: Sequence[str], at_s: float, for_s: float, *, has_holders:
     for zone in zones:
         target = ZONE_PREFIX + zone
         if has_holders:
-            yield Entry(KILL_HOLDER, target, at_s)
+            yield Entry(KILL_HOLDER, target, at_s, optional=True)
         yield Entry("kill", target, at_s, for_s)
         at_s += for_s + ZONE_RETURN_S
         yield Entry("partition", target, at_s, for_s, with_clients=True)

@@ -21,7 +21,7 @@ from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.nemesis.faults.holders import TIMED_HOLDER_FAULTS
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_fault_periods
 from tenfold.chaos.selftest.checkers.leaders import Interval, clip_intervals, covered_ms
-from tenfold.chaos.selftest.checkers.timeline import LockWait, WaitOutcome, WaitParts, timeline_start_ns
+from tenfold.chaos.selftest.checkers.timeline import LockWait, WaitOutcome, WaitParts, entries_of, timeline_start_ns
 from tenfold.chaos.selftest.history import Event, History, Operation
 from tenfold.chaos.selftest.services.lock.checks.evidence import Evidence
 from tenfold.chaos.selftest.services.lock.checks.expiry import find_end_ns, last_renewal_ns
@@ -30,7 +30,10 @@ from tenfold.chaos.selftest.services.lock.holds import HOLDER_FAULTS, Hold
 
 
 def measure_waits(evidence: Evidence, history: History) -> tuple[list[LockWait], list[str]]:
-    """Return the waits in the order of the faults, and a line for each entry whose holder never had a lock to lose."""
+    """Return the waits in the order of the faults, and a line for each entry whose holder never had a lock to lose.
+
+    An optional entry gets no line. Its holder only shares the loss of a zone, as in the rounds of the fault `zone`.
+    """
     faults = [
         event
         for event in history.faults
@@ -41,10 +44,11 @@ def measure_waits(evidence: Evidence, history: History) -> tuple[list[LockWait],
     meter = _WaitMeter(evidence, history)
     waits = [wait for fault in faults for wait in meter.measure(fault)]
     effective = {wait.entry for wait in waits}
+    optional = {position for position, entry in enumerate(entries_of(history)) if entry.optional}
     ineffective = {
         fault.entry: f"{fault.f} at {meter.on_timeline_s(fault.time):.1f} s had no effect: {fault.node} had no lock"
         for fault in reversed(faults)
-        if fault.entry is not None and fault.entry not in effective
+        if fault.entry is not None and fault.entry not in effective | optional
     }
     return waits, list(ineffective.values())
 

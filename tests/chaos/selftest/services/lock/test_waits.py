@@ -18,8 +18,8 @@ PAUSED = "500 fault invoke pause-holder holder-5 entry=0"
 FAILOVER = "injected kill n1; 1700 leads n2 2 n1 400"
 
 
-def check_of(*story, kind="kill-holder", holds=""):
-    script = Script(loads=["lock"], strict_timing=False, timeline=[{"kind": kind, "at_s": 0.5}])
+def check_of(*story, kind="kill-holder", holds="", **entry):
+    script = Script(loads=["lock"], strict_timing=False, timeline=[{"kind": kind, "at_s": 0.5, **entry}])
     script.play("; ".join([HOLDS.format(holds), *story]))
     history = parse_history(script.to_bytes().split(b"\n"))
     return history, check_history(history, Path("history.jsonl"))
@@ -94,6 +94,11 @@ def test_the_lock_of_a_zone_has_passed_on_although_its_observer_was_cut_off_too(
 def test_a_holder_without_a_lock_leaves_the_run_undecided():
     _, check = check_of("release A 6; free 6", "600 fault invoke kill-holder holder-5 entry=0")
     assert "kill-holder at 0.6 s had no effect: holder-5 had no lock" in check.undecided
+
+
+def test_a_holder_without_a_lock_is_no_doubt_if_it_only_shares_the_loss_of_its_zone():
+    story = "release A 6; free 6", "600 fault invoke kill-holder holder-5 entry=0"
+    assert not any("had no effect" in line for line in check_of(*story, optional=True)[1].undecided)
 
 
 def test_the_terminal_and_both_reports_show_the_parts(tmp_path):
