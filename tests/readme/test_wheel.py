@@ -13,9 +13,9 @@ from tests.tidy.blocks import run_blocks, runnable
 
 pytestmark = pytest.mark.alone
 
-SHIPPED_FOLDERS = (
+SHIPPED_PATHS = (
     *("tenfold/", "proto/", "cluster/", "node/", "client/", "chaos/", "bench/"),
-    *("extensions/", "examples/", "docs/"),
+    *("extensions/", "examples/", "docs/", "CHANGELOG.md"),
 )
 NOT_IN_THE_PACKAGE = ("docs/generate/", "docs/site/")
 MAINTAINERS_BENCHMARKS = re.compile(r"bench/internal/|extensions/explorer/bench/|.*/bench/(overload|space)\.py")
@@ -32,7 +32,7 @@ def test_the_package_has_every_file_of_the_product_and_no_other(bin_folder):
     assert files == {
         name.removeprefix("tenfold/")
         for name in tree.files()
-        if name.startswith(SHIPPED_FOLDERS) and not name.startswith(NOT_IN_THE_PACKAGE)
+        if name.startswith(SHIPPED_PATHS) and not name.startswith(NOT_IN_THE_PACKAGE)
         if not MAINTAINERS_BENCHMARKS.match(name)
     }
 
