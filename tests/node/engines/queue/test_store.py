@@ -279,6 +279,17 @@ def test_an_untried_receive_does_not_count_towards_max_receives(world):
     assert counts(world, "dead") == (1, 0, 0)
 
 
+def test_an_outdated_receipt_is_refused_after_several_untried_receives(world):
+    create_queue(world, visibility_ms=1000, backoff_ms=100, backoff_ms_max=300)
+    run_ops(world, send(b"a"))
+    for _ in range(3):
+        (message,) = receive(world)
+        release = QueueOp(kind=QueueOp.CHANGE, queue="q", id=message.id, receives=message.receives, untried=True)
+        assert run_ops(world, release)[0].found
+    outdated = QueueOp(kind=QueueOp.CHANGE, queue="q", id=message.id, receives=1, delay_ms=-1)
+    assert not run_ops(world, outdated)[0].found
+
+
 def test_a_full_queue_suggests_when_to_retry(world):
     create_queue(world, length_max=2, kept_ms=60_000)
     run_ops(world, send(b"a"), send(b"b", dedup_id="b"))
