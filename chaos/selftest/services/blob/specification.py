@@ -168,7 +168,7 @@ class BlobsSpecification(Specification):
         if_etag: str = "",
         if_fence: Fence = None,
     ) -> object:
-        _validate(key)
+        self._validate(call, bucket, key)
         found = self._fenced(call, bucket, if_fence)
         old = self._object(call, found, key)
         _match(old, if_etag)
@@ -232,7 +232,7 @@ class BlobsSpecification(Specification):
         version: str = "",
     ) -> None:
         """It adds no version, sends no event, and changes neither the ETag nor the age."""
-        _validate(key, tags)
+        self._validate(call, bucket, key, tags)
         found = self._existing(call, bucket, key, version)
         if meta is not None:
             found.meta, found.file_time = meta, None
@@ -516,6 +516,11 @@ class BlobsSpecification(Specification):
         self.holder = None
         return ANY
 
+    def _validate(self, call: Call, bucket: str, key: str, tags: Record | None = None) -> None:
+        """If the bucket is missing as well, either mistake may be reported."""
+        if not 0 < len(key.encode()) <= KEY_BYTES_MAX or len(tags or ()) > TAGS_MAX:
+            raise _not_found() if bucket not in self.by_name and call.may() else Refused("INVALID_ARGUMENT")
+
     def _fenced(self, call: Call, bucket: str, fence: Fence) -> Bucket:
         """The lock's own shard requires the holder's token. Any other knows only the highest that it has seen.
 
@@ -537,11 +542,6 @@ def _not_found() -> Refused:
 def _message(**fields: object) -> Record:
     """A protobuf message leaves out its empty fields."""
     return {"type": ANY} | {name: value for name, value in fields.items() if value}
-
-
-def _validate(key: str, tags: Record | None = None) -> None:
-    if not 0 < len(key.encode()) <= KEY_BYTES_MAX or len(tags or ()) > TAGS_MAX:
-        raise Refused("INVALID_ARGUMENT")
 
 
 def _select(versions: list[Version], version_id: str) -> Version | None:
