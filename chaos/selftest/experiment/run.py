@@ -3,7 +3,7 @@
 import asyncio
 import shutil
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 from itertools import cycle, islice
@@ -70,6 +70,7 @@ from tenfold.chaos.selftest.waiting import wait_with_progress
 from tenfold.chaos.selftest.workloads.generic.clients import (
     CLIENTS,
     BaseWorkload,
+    Work,
     run_together,
     start_task,
     start_task_in_zone,
@@ -418,7 +419,7 @@ class _Experiment:
         nemesis: Nemesis,
         recorder: Recorder,
         workloads: Sequence[BaseWorkload],
-        inspect: Callable[[], Awaitable[None]],
+        inspect: Callable[[], Work],
     ) -> None:
         """Inject the faults, and observe meanwhile whether the cluster serves."""
 

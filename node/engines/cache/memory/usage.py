@@ -36,11 +36,16 @@ HOT_PERIOD_S = 5.0
 
 
 class Evictable(Protocol):
-    """The part of a keyspace that memory accounting uses."""
+    """The part of a keyspace that the node's periodic work uses."""
 
     pool: DatabasePool
     used_bytes: int
     eviction_queue: EvictionQueue
+    expiries: dict[bytes, int]
+
+    @property
+    def store(self) -> object:
+        """The store of a bound database, or None."""
 
     def key_count(self) -> int:
         """Return the number of keys in memory."""
