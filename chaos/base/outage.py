@@ -68,13 +68,15 @@ def merge_outages(outages: Iterable[Outage]) -> list[Outage]:
             alike.append([outage])
         else:
             group.append(outage)
-    return sorted((_combine(group) for alike in groups.values() for group in alike), key=lambda one: one.start_s)
+    return sorted((_combine(group) for alike in groups.values() for group in alike), key=lambda merged: merged.start_s)
 
 
 def _belongs_with(outage: Outage, group: Sequence[Outage]) -> bool:
     longest = group[0]
     overlaps = -outage.duration_s < outage.start_s - longest.start_s < longest.duration_s
-    return overlaps and bool(outage.shards and longest.shards) and all(one.shards != outage.shards for one in group)
+    return (
+        overlaps and bool(outage.shards and longest.shards) and all(member.shards != outage.shards for member in group)
+    )
 
 
 def _combine(group: Sequence[Outage]) -> Outage:
@@ -91,11 +93,11 @@ def _combine(group: Sequence[Outage]) -> Outage:
 
 def describe_effect(cause: OutageCause, subject: str, length: str, zone: str = "") -> str:
     """Return a clause such as `shard 2 had no majority for 10.4 s`."""
-    place = f"in zone {zone}, " if zone else ""
+    zone_prefix = f"in zone {zone}, " if zone else ""
     if cause is OutageCause.CLIENTS_CUT_OFF:
-        return f"{place}clients could not reach {subject} for {length}"
+        return f"{zone_prefix}clients could not reach {subject} for {length}"
     lacks = {OutageCause.NO_MAJORITY: "had no majority", OutageCause.ELECTION: "had no leader"}
-    return f"{place}{subject} {lacks.get(cause, 'answered nothing')} for {length}"
+    return f"{zone_prefix}{subject} {lacks.get(cause, 'answered nothing')} for {length}"
 
 
 def name_some(names: Sequence[str]) -> str:

@@ -62,7 +62,10 @@ class Replacements(FaultRounds):
                 await self._cluster.drain(leaving)
 
     async def _drain_until[T](self, leaving: str, find: Callable[[], Awaitable[T | None]]) -> T | None:
-        """Begin a drain, and return the first result of `find`, or None if the drain ends first. It goes on."""
+        """Begin a drain, and return the first result of `find`, or None if the drain ends first.
+
+        The cluster continues the drain after this returns.
+        """
         draining = asyncio.create_task(self._cluster.drain(leaving))
         try:
             while not draining.done():
