@@ -31,7 +31,7 @@ def test_no_process_of_the_copy_can_import_from_the_checkout(core):
     """-I ignores the working directory and PYTHONPATH."""
     package, path, has_extensions = json.loads(core.run("python", "-I", "-c", WHERE_THE_CODE_IS))
     assert Path(package).is_relative_to(core.root) and not has_extensions
-    assert [folder for folder in path if Path(folder, "tenfold").exists()] == [str(core.root)]
+    assert [folder for folder in path if Path(folder, "tenfold/__init__.py").exists()] == [str(core.root)]
     assert core.run("sh", "-c", "cat $(command -v tenfold)").count(str(core.python)) == 1
 
 
