@@ -2,7 +2,7 @@
 
 pytest imports this module in every run of every project in the environment. It therefore imports the rest of Tenfold
 only when a test asks for a fixture. An extension takes part with a `pytest_plugin.py` that is as light, and has the
-functions `register` and `substitute_cluster`.
+functions `register`, `substitute_cluster` and `uses_cluster`.
 """
 
 # This runs under the user's own pytest. Up to pluggy 1.6, that evaluates the annotations of hooks and fixtures.
@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Generator, Iterator, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from importlib.machinery import ModuleSpec, PathFinder
 from typing import TYPE_CHECKING, cast
 
@@ -20,6 +21,7 @@ from tenfold.cluster.extensions import load_all
 if TYPE_CHECKING:
     from pluggy import Result
 
+    from tenfold.client.testing.cloud_guard import CloudGuard
     from tenfold.client.testing.cluster import ClusterFixture
     from tenfold.client.testing.pool import ClusterPool
 
@@ -34,6 +36,7 @@ INI_OPTIONS = {
 
 _StashKey = getattr(pytest, "StashKey", object)  # The fixtures need pytest 7, but no earlier one must fail to start.
 POOL = cast("pytest.StashKey[ClusterPool]", _StashKey())
+CLOUD_GUARD = cast("pytest.StashKey[CloudGuard]", _StashKey())
 CLUSTER_OF_TEST = cast("pytest.StashKey[ClusterFixture]", _StashKey())
 
 
@@ -66,6 +69,28 @@ def pytest_configure(config: pytest.Config) -> None:
 def _substitute_cluster(config: pytest.Config) -> ClusterFixture | None:
     """Return the cluster that an extension supplies for the current test, if any."""
     return next(filter(None, (module.substitute_cluster(config) for module in load_all("pytest_plugin"))), None)
+
+
+def _cloud_guard(config: pytest.Config) -> AbstractContextManager[None]:
+    """Return a block in which a request to the real AWS or Cloud Storage fails the test."""
+    from tenfold.client.testing.cloud_guard import CloudGuard
+
+    if CLOUD_GUARD not in config.stash:
+        config.stash[CLOUD_GUARD] = CloudGuard()
+    return config.stash[CLOUD_GUARD].active()
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
+    """Guard a test that uses a cluster."""
+    has_fixture = "_tenfold_pool" in getattr(item, "fixturenames", ())
+    uses_cluster = has_fixture or any(module.uses_cluster(item) for module in load_all("pytest_plugin"))
+    with _cloud_guard(item.config) if uses_cluster else nullcontext():
+        yield
+
+
+# Its other fixtures may be set up before `tenfold`, and torn down after it.
+pytest_runtest_setup = pytest_runtest_teardown = pytest_runtest_call
 
 
 @pytest.fixture(scope="session")
@@ -104,7 +129,7 @@ def tenfold(request: pytest.FixtureRequest, _tenfold_pool: ClusterPool) -> Itera
     cluster = _tenfold_pool.get_clean(options)
     request.node.stash[CLUSTER_OF_TEST] = cluster
     try:
-        with cluster.running_test():
+        with cluster.running_test(), _cloud_guard(request.config):  # No hook foresees `request.getfixturevalue`.
             yield cluster
     finally:
         del request.node.stash[CLUSTER_OF_TEST]

@@ -32,3 +32,10 @@ def substitute_cluster(config: pytest.Config) -> ClusterFixture | None:
         cluster = config.stash[EXPLORED] = ExploredCluster(hooks)
         config.add_cleanup(cluster.close)
     return config.stash[EXPLORED]
+
+
+def uses_cluster(item: pytest.Item) -> bool:
+    """Return whether a test is marked for exploration. The marker is found only after the test's imports have run."""
+    from tenfold.extensions.explorer.in_process.pytest_plugin.plugin import has_enabled_marker
+
+    return has_enabled_marker(item)

@@ -52,6 +52,21 @@ def test_each_test_gets_the_same_cluster_healed_and_empty(project):
     assert "cannot start Tenfold: nodes: 0" in output
 
 
+@pytest.mark.long
+def test_a_client_that_was_created_on_import_does_not_reach_the_real_service(project):
+    project.write(USER_TESTS.with_name("early_clients.py").read_text(), "tenfold_nodes = 1\ntenfold_protocols = sqs")
+    output = project.run("-rfE")
+    outcomes = re.findall(r"^(FAILED|ERROR) test_user.py::test_(\w+)", output, re.MULTILINE)
+    assert outcomes == [
+        ("FAILED", "on_an_open_connection"),
+        ("FAILED", "on_a_new_connection"),
+        ("FAILED", "that_asks_for_the_fixture_late"),
+        ("ERROR", "with_an_earlier_fixture"),
+        ("ERROR", "with_a_later_teardown"),
+    ], output
+    assert "3 failed, 4 passed, 2 errors in" in output and "Tenfold stopped a request to localhost" in output, output
+
+
 @pytest.mark.extended
 def test_each_xdist_worker_has_its_own_cluster(project):
     project.write(

@@ -186,7 +186,7 @@ def pytest_configure(config: pytest.Config) -> None:
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Start the exploration for the marker alone. This comes last, so that deselected tests do not count."""
-    if explore_hooks(config) is not None or not any(map(_has_enabled_marker, items)):
+    if explore_hooks(config) is not None or not any(map(has_enabled_marker, items)):
         return
     try:
         _start(config, config.option)
@@ -204,10 +204,10 @@ class _FailMarkedTests:
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_setup(self, item: pytest.Item) -> None:
-        if _has_enabled_marker(item):
+        if has_enabled_marker(item):
             pytest.fail(self._reason, pytrace=False)
 
 
-def _has_enabled_marker(item: pytest.Item) -> bool:
+def has_enabled_marker(item: pytest.Item) -> bool:
     mark = item.get_closest_marker("tenfold_explore")
     return mark is not None and mark.kwargs.get("enabled") is not False
