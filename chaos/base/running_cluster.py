@@ -1,4 +1,4 @@
-"""Prepare a cluster that is already running, usually on several hosts, for `tenfold chaos run`.
+"""Prepare a cluster that is already running, usually on several hosts, for a chaos experiment.
 
 A chaos experiment normally starts a temporary cluster of its own. An existing cluster has to be empty.
 """
@@ -12,6 +12,7 @@ from tenfold.cluster.errors import Code, TenfoldError, VersionMismatch
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.remote.balancer import behind_balancer, require_direct_reach
 from tenfold.cluster.remote.remote_cluster import RemoteCluster
+from tenfold.cluster.security.token import ADDRESS_VARIABLE
 
 USED_MARK = "chaos/used"
 """A key that marks the cluster as used, even if the run's workloads store nothing."""
@@ -30,19 +31,28 @@ async def with_stable_endpoints(cluster: ClusterHandle) -> AsyncIterator[None]:
         yield
 
 
-async def claim_empty_cluster(cluster: ClusterHandle) -> None:
-    """Mark a cluster as used by an experiment. Raises ConditionFailed, and changes nothing, unless it is surely empty.
-
-    The workloads would overwrite data that has their names, and the checkers assume that they begin with nothing.
-    """
+async def require_empty_cluster(cluster: ClusterHandle) -> None:
+    """Raise InvalidArgument unless a cluster is surely empty. This changes nothing."""
     require_direct_reach(cluster)
     async with create_client(cluster) as client:
         try:
             kinds = await find_data(client)
         except TenfoldError as error:
             raise _refusal(f"it cannot tell whether the one {cluster.location} is: {error.message}") from None
-        if kinds:
-            raise _refusal(f"the one {cluster.location} has {', '.join(kinds)}; `tenfold reset` deletes all its data")
+    if kinds:
+        raise _refusal(
+            f"the one {cluster.location} has {', '.join(kinds)}; for a temporary cluster, run without --dir and "
+            f"{ADDRESS_VARIABLE}, or else delete all data of this one with `tenfold reset`"
+        )
+
+
+async def claim_empty_cluster(cluster: ClusterHandle) -> None:
+    """Mark a cluster as used by an experiment. Raises InvalidArgument, and changes nothing, unless it is surely empty.
+
+    The workloads would overwrite data that has their names, and the checkers assume that they begin with nothing.
+    """
+    await require_empty_cluster(cluster)
+    async with create_client(cluster) as client:
         try:
             await client.kv.put(USED_MARK, "", if_version=0)
         except VersionMismatch:
@@ -50,4 +60,4 @@ async def claim_empty_cluster(cluster: ClusterHandle) -> None:
 
 
 def _refusal(reason: str) -> TenfoldError:
-    return TenfoldError(Code.CONDITION_FAILED, f"an experiment needs an empty cluster, and {reason}")
+    return TenfoldError(Code.INVALID_ARGUMENT, f"an experiment needs an empty cluster, and {reason}")

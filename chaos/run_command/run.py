@@ -20,7 +20,7 @@ from tenfold.chaos.selftest.workloads.registry import (
 )
 from tenfold.client.cli.lookup import DEFAULT_DIRECTORY, open_cluster
 from tenfold.client.cli.output import Exit, Failure, Output, error_message, exit_code, fail, note
-from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.errors import invalid
 from tenfold.cluster.faults.commands import RUN
 from tenfold.cluster.remote.target import target_in_environment
 from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology
@@ -157,8 +157,8 @@ def with_timeline(options: Options, nodes: list[str], zones: Iterable[str]) -> O
 async def _prepare_running_cluster(cluster: ClusterHandle, options: Options, arguments: RunArguments) -> Options:
     """Mark a running cluster as used by an experiment, and return the options with its size and the faults it allows.
 
-    Raises InvalidArgument if the user passed a cluster size or if a remaining fault cannot be injected into this
-    cluster. A cluster that holds data is a usage error too.
+    Raises InvalidArgument if the user passed a cluster size, if a remaining fault cannot be injected into this cluster,
+    or if it holds data.
     """
     import msgspec
 
@@ -184,12 +184,7 @@ async def _prepare_running_cluster(cluster: ClusterHandle, options: Options, arg
     faults = _choose_faults(cluster, options.faults, are_defaults=not is_requested)
     options = with_timeline(options, cluster.nodes, cluster.faults.zones().values())
     await require_injectable(cluster, [Entry(fault) for fault in faults], options.timeline)
-    try:
-        await running_cluster.claim_empty_cluster(cluster)
-    except TenfoldError as error:
-        if error.code is Code.CONDITION_FAILED:
-            fail(Exit.USAGE, error_message(error))
-        raise
+    await running_cluster.claim_empty_cluster(cluster)
     settings = cluster.settings
     size = {"nodes": len(cluster.nodes), "replicas": settings.replication_factor, "shards": settings.shards}
     return msgspec.structs.replace(

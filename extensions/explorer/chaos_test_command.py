@@ -50,8 +50,8 @@ RunningCluster = Annotated[
     Path | None,
     typer.Option(
         "--dir",
-        help="Use the running cluster in this directory, and heal it. Default: that of TENFOLD_ADDRESS, or else "
-        "a fresh one.",
+        help="Use the running cluster in this directory, and heal it. Default: that of TENFOLD_ADDRESS, which must "
+        "be empty, or else a fresh one.",
     ),
 ]
 

@@ -57,7 +57,7 @@ def test_an_error_of_the_harness_is_no_violation(run, error, code):
         ("read", TenfoldError(Code.UNREACHABLE), 4),
         ("read", asyncio.CancelledError(), 2),
         ("claim", TenfoldError(Code.DEADLINE_PASSED), 4),
-        ("claim", TenfoldError(Code.CONDITION_FAILED), 64),
+        ("claim", TenfoldError(Code.INVALID_ARGUMENT), 64),
     ],
 )
 def test_an_error_while_a_running_cluster_is_prepared_is_no_violation(run, monkeypatch, stage, error, code):

@@ -180,9 +180,9 @@ def test_the_dashboard_faults_and_experiments_work_from_another_machine(cluster)
     refused = cluster.attempt("chaos", "run", "--faults", "partition", "--out", cluster.root / "run")
     assert "needs an empty cluster" in refused.stderr
     options = ["--faults", "lose-reply:native", "--out", cluster.root / "test", "--json"]
-    assert json.loads(cluster.run("chaos", "test", *options, "--", *TENFOLD, "kv", "put", "k", "v"))["verdict"] == "ok"
     cluster.run("reset", "--yes")
     assert cluster.attempt("kv", "get", "across/0").returncode == 1
+    assert json.loads(cluster.run("chaos", "test", *options, "--", *TENFOLD, "kv", "put", "k", "v"))["verdict"] == "ok"
 
 
 def contains(path, text):

@@ -173,6 +173,8 @@ class _Run:
         self._clients.start_load()
         await self._wait_for_end_of_faults()
         await self.injector.stop()
+        if not self._experiment.faults and not self._experiment.timeline:
+            await self._wait_for_command()  # Any fault is then the command's own, and healing would take it away.
         await self._heal()
         await self._sample_log.take()
         if not self.recovery_error:
@@ -252,6 +254,12 @@ class _Run:
         except (RecoveryError, TenfoldError) as error:
             self.recovery_error = str(error)
 
+    async def _wait_for_command(self) -> None:
+        """Wait until the command has ended, if there is one. It is killed after the experiment's timeout."""
+        if self._program.command is not None and self._program.command.ending is None:
+            self._progress(f"the duration has ended; waiting up to {self._experiment.timeout_s:g} s for the command")
+            await self._program.command.finish(self._experiment.timeout_s)
+
     async def _wait_for_program(self) -> None:
         """Wait until the command and the processes with `wait` have ended, and the other processes are working.
 
@@ -259,9 +267,8 @@ class _Run:
         """
         for replica in self._program.replicas:
             replica.limit_crashes()
-        if self._program.command is not None and self._program.command.ending is None:
-            self._progress(f"the faults have ended; waiting up to {self._experiment.timeout_s:g} s for the command")
-        if self._program.command is not None and not await self._program.command.finish(self._experiment.timeout_s):
+        await self._wait_for_command()
+        if self._program.command is not None and not self._program.command.succeeded:
             self._program.fail(self._program.command)
             return
         for replica in self._program.replicas:

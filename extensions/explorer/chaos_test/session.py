@@ -13,6 +13,7 @@ from pathlib import Path
 from shlex import quote
 
 from tenfold.chaos.base.run_directory import create_run_directory
+from tenfold.chaos.base.running_cluster import require_empty_cluster
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.nemesis.injectable import describe_left_out, find_obstacle, require_injectable
 from tenfold.client.cli.lookup import DEFAULT_DIRECTORY, open_cluster
@@ -78,6 +79,8 @@ async def _run_test(options: Options, out: Path | None, minimize: bool) -> tuple
             guard_running_cluster(experiment, existing)
             _check_ports(experiment, existing)
             experiment = await _with_possible_faults(experiment, existing)
+            if options.directory is None:  # The variable may be left over from other work on that cluster.
+                await require_empty_cluster(existing)
         directory = create_run_directory(out, f"test-{experiment.file_name}-{experiment.seed}")
         if existing is None:
             note(f"starting {format_count(experiment.nodes, 'node')}; seed {experiment.seed}")

@@ -125,6 +125,37 @@ def test_consistent_reads_satisfy_stale_reads_only_for_a_key_that_exists(cluster
     assert code == expected_code, result
 
 
+@pytest.mark.long
+def test_without_other_faults_a_users_own_lasts_until_the_command_ends(cluster, tmp_path):
+    (tmp_path / "suite.yaml").write_text(
+        "setup: tenfold fault error redis\n"
+        "command: until test -e go; do sleep 0.1; done; tenfold fault list --json > during.json\n"
+        "check: tenfold fault list --json > after.json\n"
+        "duration: 100ms\n"
+    )
+    with start_command("chaos", "test", tmp_path / "suite.yaml", "--dir", cluster, "--out", tmp_path / "run") as runner:
+        assert any(b"for the command" in line for line in runner.stderr)
+        (tmp_path / "go").touch()
+        assert runner.wait(LIMIT_S) == 0
+    assert [len(json.loads((tmp_path / f"{name}.json").read_text())["faults"]) for name in ("during", "after")] == [
+        1,
+        0,
+    ]
+
+
+@pytest.mark.long
+def test_the_cluster_of_a_leftover_variable_is_used_only_if_it_is_empty(cluster, tmp_path, monkeypatch):
+    run_text(cluster, "kv", "put", "order", "17")
+    monkeypatch.setenv("TENFOLD_TOKEN", run_text(cluster, "token").strip())
+    monkeypatch.setenv("TENFOLD_ADDRESS", ",".join(LocalCluster.at(cluster).addresses.values()))
+    arguments = ["--faults", "none", "--setup", f"touch {tmp_path / 'ran'}", "--", "true"]
+    refused = tenfold("chaos", "test", "--out", tmp_path / "run", *arguments)
+    assert refused.returncode == 64 and b"needs an empty cluster" in refused.stderr, refused.stderr
+    assert not (tmp_path / "ran").exists()
+    run_text(cluster, "reset", "--yes")
+    assert chaos_test(tmp_path, *arguments)[0] == 0
+
+
 def test_a_hanging_command_fails_with_its_last_output(cluster, tmp_path):
     options = ["--dir", cluster, "--out", tmp_path, "--faults", "latency", "--duration", "100ms", "--timeout", "100ms"]
     process = tenfold("chaos", "test", *options, "--", "sh", "-c", "echo waiting for ever; sleep 600")
