@@ -5,7 +5,8 @@ verdict:
 
     violation   a finding has a failed check, invariant or process
     differs     a finding has other data than the runs without faults, or a strict search has a warning
-    unknown     the absence of findings means nothing: the program fails by itself, or no plan was judged
+    unknown     the absence of findings means nothing: the program fails by itself, no plan was judged, or the budget
+                ended before each fault was tried once
     ok          at least one plan was judged, and nothing was found
 
 `reason` puts the verdict into one sentence with its limits, such as "nothing was found in 35 of 35 plans for 5
@@ -52,6 +53,7 @@ class StopReason(StrEnum):
     """Why a search ended while plans were left."""
 
     BUDGET = "the budget ended first"
+    ENOUGH_PLANS = "the search stopped at its limit of plans"
     FIRST_FINDING = "the search stopped at its first finding"
     FAILS_BY_ITSELF = "the search stopped early"
 
@@ -182,7 +184,7 @@ class Exploration:
 
     @property
     def ran_out_in_first_round(self) -> bool:
-        """Whether the budget ended before each fault was tried once, so that the terminal must not say `ok`."""
+        """Whether the budget ended before each fault was tried once."""
         return self.cut_short is StopReason.BUDGET and not self.coverage.has_ended_first_round
 
     @property
@@ -191,7 +193,7 @@ class Exploration:
             return Verdict.VIOLATION
         if self.findings or (self.is_strict and self.warnings):
             return Verdict.DIFFERS
-        if self.unknown_reason or not self.coverage.judged:
+        if self.unknown_reason or not self.coverage.judged or self.ran_out_in_first_round:
             return Verdict.UNKNOWN
         if self.requires_complete and not self.is_complete:
             return Verdict.UNKNOWN

@@ -69,7 +69,7 @@ class Settings:
     has_check: bool = False
     budget_s: float = DEFAULT_BUDGET_S
     judged_plans_max: int | None = None
-    """A budget that does not depend on the host's speed."""
+    """The size of a benchmark's sample, which does not depend on the host's speed."""
     fail_fast: bool = False
     accepted: frozenset[str] = frozenset()
     """The ids of the findings that do not count."""
@@ -311,7 +311,9 @@ class Search:
                 exploration.cut_short = StopReason.FIRST_FINDING
             elif self._executor.settle_without_run(candidate):
                 continue
-            elif budget.is_spent or self._has_judged_enough():
+            elif self._has_judged_enough():
+                exploration.cut_short = StopReason.ENOUGH_PLANS
+            elif budget.is_spent:
                 exploration.cut_short = StopReason.BUDGET
             else:
                 self._busy_runners += 1

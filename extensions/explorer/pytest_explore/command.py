@@ -60,7 +60,8 @@ def explore_suite(
     This runs your project's own pytest against a fresh cluster, and installs nothing. It then runs tests again with
     lost replies, errors and races at their requests.
 
-    The exit code is pytest's: 0 if nothing was found, 1 if a test fails or has a finding, and 2 if no plan was judged.
+    The exit code is pytest's: 0 if nothing was found, 1 if a test fails or has a finding, and 2 if no plan was judged
+    or the budget ended before each fault was tried once.
     """
     from tenfold.extensions.explorer.pytest_explore.project import run_pytest
 

@@ -87,7 +87,7 @@ def write_suite_page(report_path: Path) -> None:
 
 def _heading(suite: Document) -> Heading:
     coverage, verdict = suite["coverage"], suite["verdict"]
-    is_premature_ok = verdict == "ok" and not suite["first_round_complete"]
+    is_incomplete = verdict == "unknown" and not suite["first_round_complete"]
     headlines = [finding["headline"] for finding in suite["findings"][:1]]
     lead, *after_lead = [*headlines, suite["reason"]]
     figures = [
@@ -103,8 +103,8 @@ def _heading(suite: Document) -> Heading:
     accepted = [f"accepted {identifier}: {text}" for identifier, text in suite["accepted"].items()]
     return Heading(
         f"Exploration of {format_count(len(suite['tests']), 'test')}",
-        "Incomplete" if is_premature_ok else verdict.capitalize(),
-        "warning" if is_premature_ok else TONES[verdict],
+        "Incomplete" if is_incomplete else verdict.capitalize(),
+        TONES[verdict],
         _sentence(lead),
         [_sentence(text) for text in (*after_lead, *suite["notes"], *accepted)],
         figures,

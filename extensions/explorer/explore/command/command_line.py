@@ -173,7 +173,7 @@ async def chaos_explore(
     writes twice at once, and at once with other requests to the same data.
 
     The exit code is 0 if nothing was found, 1 if there are findings, and 2 if the program fails without faults, sends
-    no request, or no plan was judged.
+    no request, no plan was judged, or the budget ended before each fault was tried once.
     """
     from tenfold.extensions.explorer.explore.command.session import (
         ExploreOptions,

@@ -72,6 +72,8 @@ class Scope:
 class _Priority(NamedTuple):
     """The sort key of a candidate. The lowest runs first."""
 
+    can_wait: bool
+    """False for the first round, without which no verdict is `ok`, and for a plan that failed in an earlier search."""
     last_tried_s: float
     round: Round
     rank: int
@@ -138,7 +140,8 @@ class Agenda:
         self._turns[candidate.round, candidate.rank, group] += 1
         turn = self._turns[candidate.round, candidate.rank, group]
         last_tried_s = self._scope.last_tried.get(candidate.plan_id, 0.0) if self._scope.last_tried else 0.0
-        self._priorities[candidate] = _Priority(last_tried_s, candidate.round, candidate.rank, turn)
+        can_wait = candidate.round is not Round.FIRST and last_tried_s >= 0
+        self._priorities[candidate] = _Priority(can_wait, last_tried_s, candidate.round, candidate.rank, turn)
         self.put_back(candidate)
 
     def take(self, candidate: Candidate) -> None:
@@ -157,7 +160,7 @@ class Agenda:
         return min(self._waiting, key=self._current_priority, default=None)
 
     def _current_priority(self, candidate: Candidate) -> _Priority:
-        last_tried_s, round_, rank, turn = self._priorities[candidate]
+        can_wait, last_tried_s, round_, rank, turn = self._priorities[candidate]
         fault = candidate.plan[-1]
         shape = fault.point.shape
         if self._reactions.has_given_up_at(fault):
@@ -170,7 +173,7 @@ class Agenda:
         # Another fault at a request with a finding mostly shows the same bug again.
         if is_futile_hold or shape in self._faults_with_findings:
             rank += POSTPONED
-        return _Priority(last_tried_s, round_, rank, turn)
+        return _Priority(can_wait, last_tried_s, round_, rank, turn)
 
     # -- results -------------------------------------------------------------------------------------------------------
 

@@ -181,7 +181,7 @@ class Report:
         ]
 
     def _closing_lines(self) -> list[str]:
-        """Return the verdict and the path of the page. A search that has not tried each fault once never says `ok`."""
+        """Return the verdict and the path of the page. An unfinished first round is called `incomplete`."""
         exploration = self.exploration
         verdict = f"verdict: {exploration.verdict}: {exploration.reason}"
         page = f"report:  {self.directory / HTML_REPORT}"

@@ -5,12 +5,13 @@ the results of all workers of xdist.
 
     verdict     when                                                                       exit code
     violation   A finding, a warning with --tenfold-strict, or a failure in a replay.      1
-    ok          At least one plan was judged, and every test passed and could be repeated. 0
+    ok          A plan was judged, the first round has ended, and every test passed and    0
+                could be repeated.
     unknown     Otherwise.                                                                 2, or 1 if a test failed
 
 The *first round* gives each fault to the first call of each kind. Until it has ended, the absence of findings says
-little: one plan of 745 may have run. Such a session keeps its verdict in the JSON, on which scripts rely, but the
-terminal calls it `incomplete`, unless it has a violation.
+little: one plan of 745 may have run. Unless such a session has a violation, its verdict is `unknown`, and the terminal
+calls it `incomplete`.
 """
 
 from __future__ import annotations
@@ -115,7 +116,7 @@ class Summary:
     def verdict(self) -> Verdict:
         if self._has_failed_a_test or self.statuses[CaseStatus.REPRODUCED]:
             return Verdict.VIOLATION
-        if not self._judged or self._has_unexplored_test:
+        if not self._judged or not self.has_ended_first_round or self._has_unexplored_test:
             return Verdict.UNKNOWN
         if self._requires_complete and not self.is_complete:
             return Verdict.UNKNOWN

@@ -58,7 +58,7 @@ def test_a_thorough_search_runs_every_fault_at_every_request_by_itself(jobs):
     assert exploration.runs == 35 + len(exploration.clean)
 
 
-def test_a_limit_of_judged_plans_ends_a_search_as_its_budget_does():
+def test_a_limit_of_judged_plans_ends_a_search_early():
     exploration = explore(Program(sets()), thorough=True, judged_plans_max=2)
     assert (exploration.verdict, exploration.coverage.judged, exploration.is_complete) == ("ok", 2, False)
 
@@ -289,16 +289,15 @@ def test_an_invariant_judges_the_runs_in_which_the_program_gave_up():
     assert explore(Program(sets(), attempts=1, invariant=lambda data: True), "error").verdict == "ok"
 
 
-@pytest.mark.parametrize(("requires_complete", "exit_code"), [(False, 0), (True, 2)])
-def test_a_search_that_runs_out_of_time_is_headed_incomplete(tmp_path, requires_complete, exit_code):
+def test_a_search_that_runs_out_of_time_is_headed_incomplete(tmp_path):
     async def command(client):
         await client.pause(10)
         for key in "abc":
             await client.set(key, 1)
 
-    exploration = explore(command, "lose-reply", budget_s=35, requires_complete=requires_complete)
+    exploration = explore(command, "lose-reply", budget_s=35)
     report = report_of(exploration, tmp_path)
-    assert (exploration.exit_code, report.document()["complete"]) == (exit_code, False)
+    assert (exploration.exit_code, report.document()["verdict"], report.document()["complete"]) == (2, "unknown", False)
     assert report.summary().splitlines()[0] == (
         "incomplete: the budget ended with 2 plans left, which need about 20 s more. "
         "These requests were never disturbed: SET b of command; SET c of command"
@@ -324,7 +323,15 @@ def test_the_last_line_says_incomplete_unless_round_1_has_ended(tmp_path, budget
     summary = report_of(exploration, tmp_path).summary()
     assert not exploration.is_complete
     assert summary.splitlines()[-1].startswith(closing_line)
-    assert ("verdict: ok" in summary) == (budget_s == 45)
+    assert ("verdict: ok" in summary) == (exploration.exit_code == 0) == (budget_s == 45)
+
+
+def test_a_search_that_must_be_complete_is_unknown_in_round_2():
+    async def command(client):
+        await client.pause(10)
+        await sets(4)(client)
+
+    assert explore(command, "lose-reply", budget_s=45, requires_complete=True).exit_code == 2
 
 
 def timed_exploration(program, faults, **options):
@@ -528,6 +535,17 @@ def test_short_searches_begin_with_earlier_findings_and_rotate_through_the_other
         earlier.append(explore_with_journal(program, tmp_path / str(number), **options)[1])
         firsts.append(list(dict.fromkeys(fault.point.shape.resource for fault in faults_of(program))))
     assert firsts == [["a"], ["bug"], ["bug", "c"], ["bug", "d"]]
+
+
+def test_a_budget_that_was_enough_for_round_1_stays_enough_when_plans_rotate(tmp_path):
+    async def command(client):
+        await client.pause(10)
+        await sets(4)(client)
+
+    options = {"faults": "lose-reply", "budget_s": 45}
+    first, earlier = explore_with_journal(Program(command), tmp_path / "1", **options)
+    second = explore(command, scope=Scope(last_tried=journal.last_tried([earlier])), **options)
+    assert (first.verdict, second.verdict, second.is_complete) == ("ok", "ok", False)
 
 
 @pytest.mark.parametrize(

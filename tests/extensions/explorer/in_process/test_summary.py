@@ -24,14 +24,14 @@ def summarize(directory, *, has_stopped_early=False, requires_complete=False, **
 @pytest.mark.parametrize(
     "ending", [{"complete": False, "first_round_complete": False}, {"has_stopped_early": True}], ids=["budget", "-x"]
 )
-def test_an_unfinished_first_round_is_incomplete_in_the_terminal_and_as_released_in_json(tmp_path, ending):
+def test_an_unfinished_first_round_is_incomplete_in_the_terminal_and_unknown_in_json(tmp_path, ending):
     summary = summarize(tmp_path, **ending)
     assert closing_line(summary).startswith("incomplete: nothing was found in 1 of 745 plans")
     assert "ok" not in closing_line(summary)
     assert not any(line.startswith("verdict") for line in section_lines(summary))
     summary.write()
     document = json.loads(summary.path.read_text())
-    assert (document["verdict"], document["complete"]) == ("ok", False)
+    assert (document["verdict"], document["complete"]) == ("unknown", False)
 
 
 def test_a_finished_first_round_is_ok_and_says_what_the_budget_left(tmp_path):
