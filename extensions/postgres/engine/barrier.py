@@ -23,7 +23,7 @@ message, for which the server needs no plan, portal or executor.
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import NamedTuple, cast
 
 import structlog
@@ -86,6 +86,8 @@ COMMIT = _encode_execution(b"commit")
 
 Callback = Callable[[bool], None]
 """Receives whether the commits were confirmed."""
+SyncDelay = Callable[[], Awaitable[object] | None]
+"""Returns what new commits must wait for because of an injected slow disk, or None."""
 
 log = structlog.get_logger("postgres")
 
@@ -123,10 +125,12 @@ class Barrier(asyncio.Protocol):
     """Confirms commits over one connection to the server at the Unix socket `path`. It starts to connect at once.
 
     It never reconnects, because a server that crashed may have lost commits. `network` applies injected faults, such
-    as partitions, to the connection.
+    as partitions, to the connection. `sync_delay` applies a slow disk.
     """
 
-    def __init__(self, path: str, network: Network | None = None) -> None:
+    def __init__(self, path: str, network: Network | None = None, sync_delay: SyncDelay = lambda: None) -> None:
+        self._sync_delay = sync_delay
+        self._slow_sync: asyncio.Future[object] | None = None
         self._route = (network or faultless_network()).route(peer_of(path))
         self.closed = False
         self.startup_error = ""
@@ -173,6 +177,8 @@ class Barrier(asyncio.Protocol):
         """Close the connection and report False to all waiting sessions."""
         self.closed = True
         self._connect_task.cancel()
+        if self._slow_sync is not None:
+            self._slow_sync.cancel()
         self._startup_finished.set()
         if self._transport is not None:
             self._transport.abort()
@@ -284,7 +290,7 @@ class Barrier(asyncio.Protocol):
             self._end_round(confirmed=True)
         elif quorum_has_flushed == "t":  # true, in the text format of Postgres
             self._replicated = snapshot
-            self._end_round(confirmed=True)
+            self._confirm_new_commits()
         else:
             self._join_round()
             self._start_timer()
@@ -294,7 +300,16 @@ class Barrier(asyncio.Protocol):
         """Step 3: confirm the round, since the barrier's own synchronous commit has returned."""
         snapshot_text, xid, _ = row
         self._replicated = Snapshot.parse(snapshot_text).with_ended(int(xid))
-        self._end_round(confirmed=True)
+        self._confirm_new_commits()
+
+    def _confirm_new_commits(self) -> None:
+        """End a round that has proved new commits, after the delay of an injected slow disk if there is one."""
+        if (delay := self._sync_delay()) is None:
+            self._end_round(confirmed=True)
+            return
+        self._stop_timer()
+        self._slow_sync = asyncio.ensure_future(delay)
+        self._slow_sync.add_done_callback(lambda _: self._end_round(confirmed=True))  # `close` has emptied the round.
 
     def _join_round(self) -> None:
         """Add the sessions that began to wait since the last request, because the next request covers them too."""

@@ -25,6 +25,7 @@ import pwd
 import shutil
 import signal
 import subprocess
+from collections.abc import Awaitable
 from pathlib import Path
 
 import structlog
@@ -293,6 +294,10 @@ class Server:
         _write_atomically("tenfold.conf", text)
         if self._process is not None and self.is_running:
             self._process.send_signal(signal.SIGHUP)
+
+    def injected_sync_delay(self) -> Awaitable[float] | None:
+        """Return the wait of a commit for a `slow-disk` fault, if any. With standbys, the relay delays it instead."""
+        return self._faults.disk.delay_sync() if self._faults.disk.slow and not self._quorum else None
 
     def _injected_lag_ms(self) -> int:
         """Return how far a `stale-reads` fault makes a standby lag. An election must not wait for that."""

@@ -135,6 +135,7 @@ def _create_proxy(endpoints: Endpoints, server: Server) -> Proxy:
     proxy.hook.tracer.count_lock_waits = proxy.count_lock_waits
     proxy.now = node.ports.clock.monotonic
     proxy.network = node.faults.network
+    proxy.sync_delay = server.injected_sync_delay
     node.faults.on_change.append(proxy.end_unreachable_sessions)
     node.reports.telemetry["postgres"] = lambda: TelemetryReply(postgres=proxy.status())
     return proxy

@@ -26,7 +26,7 @@ import structlog
 
 from tenfold.cluster.periodic import wait_until_due
 from tenfold.cluster.protocols import USER
-from tenfold.extensions.postgres.engine.barrier import Barrier
+from tenfold.extensions.postgres.engine.barrier import Barrier, SyncDelay
 from tenfold.extensions.postgres.engine.errors import ServerError
 from tenfold.extensions.postgres.engine.settings import CLIENT_CONNECTIONS_MAX, SUPERUSER
 from tenfold.extensions.postgres.engine.sockets import peer_of
@@ -136,6 +136,8 @@ class Proxy:
         """The monotonic clock of the election."""
         self.network = faultless_network()
         """The injected network faults between this node and the others. The endpoint replaces this default too."""
+        self.sync_delay: SyncDelay = lambda: None
+        """The injected slow disk of this node's server."""
         self.find_detour: Callable[[str], str | None] = lambda server: None
         """Returns the socket path that leads to a server through a third node, if the direct link is broken."""
         self.is_isolated: Callable[[], bool] = lambda: False
@@ -262,7 +264,7 @@ class Proxy:
         if previous is None or previous.closed:
             if previous is not None and previous.startup_error:
                 self._warn_once("cannot open the commit barrier", previous.startup_error)
-            self._barriers[server] = Barrier(server, self.network)
+            self._barriers[server] = Barrier(server, self.network, self.sync_delay)
         return self._barriers[server]
 
     def close(self) -> None:

@@ -87,3 +87,22 @@ async def test_a_snapshot_with_an_unconfirmed_commit_is_not_trusted_when_it_is_r
     server.send_snapshot(b"11:11:")
     server.send_flushed(b"11:11:", b"f")
     assert (server.results, server.requests) == ([False, False], [COMMIT])
+
+
+@pytest.mark.parametrize("is_closed_meanwhile", [False, True])
+async def test_a_slow_disk_delays_new_commits_and_no_read(server, is_closed_meanwhile):
+    synced = asyncio.get_running_loop().create_future()
+    server.barrier._sync_delay = lambda: synced
+    server.add_session()
+    server.send_snapshot(b"10:10:")
+    server.add_session()
+    server.send_snapshot(b"11:11:")
+    server.send_flushed(b"11:11:", b"t")
+    server.add_session()
+    assert (server.results, server.requests) == ([True], [])
+    if is_closed_meanwhile:
+        server.barrier.close()
+    else:
+        synced.set_result(None)
+    await asyncio.sleep(0)
+    assert server.results == ([True, False, False] if is_closed_meanwhile else [True, True])
