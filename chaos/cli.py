@@ -67,7 +67,10 @@ async def watch(
 def check(
     output: Output,
     history: Annotated[
-        Path, typer.Argument(help="The history.jsonl of an experiment, or JSON lines with Jepsen's fields.")
+        Path,
+        typer.Argument(
+            metavar="HISTORY", help="The history.jsonl of an experiment, or JSON lines with Jepsen's fields."
+        ),
     ],
     model: Annotated[
         str | None,

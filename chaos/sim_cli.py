@@ -84,7 +84,9 @@ command(app)(bugs)
 
 File = Annotated[
     Path | None,
-    typer.Argument(help="An experiment file in YAML, as for `tenfold chaos run`. Options replace its values."),
+    typer.Argument(
+        metavar="FILE", help="An experiment file in YAML, as for `tenfold chaos run`. Options replace its values."
+    ),
 ]
 Duration = Annotated[
     str,
@@ -134,7 +136,9 @@ Clients = Annotated[
         max=64,
     ),
 ]
-Bug = Annotated[str, typer.Option(help="Inject this bug from the catalogue that `tenfold sim bugs` searches for.")]
+Bug = Annotated[
+    str, typer.Option(metavar="NAME", help="Inject this bug from the catalogue that `tenfold sim bugs` searches for.")
+]
 
 
 @app.callback()
@@ -148,7 +152,9 @@ def run(
     output: Output,
     experiment: Experiment = None,
     seed: Annotated[int | None, typer.Option(help="Run this seed. Default: a random seed.", min=0)] = None,
-    seeds: Annotated[str, typer.Option(help="Run this inclusive range of seeds, such as 1..40.")] = "",
+    seeds: Annotated[
+        str, typer.Option(metavar="FIRST..LAST", help="Run this inclusive range of seeds, such as 1..40.")
+    ] = "",
     duration: Duration = "2m",
     minutes: Minutes = 2.0,
     faults: Faults = "",
@@ -173,7 +179,10 @@ def run(
         typer.Option(help="Run this many seeds in parallel. Default: one for each core.", min=1, max=JOBS_MAX),
     ] = None,
     budget: Annotated[
-        str, typer.Option("--for", help="Run seeds for this much real time, such as 60m, and at least one.")
+        str,
+        typer.Option(
+            "--for", metavar="DURATION", help="Run seeds for this much real time, such as 60m, and at least one."
+        ),
     ] = "",
     case: Annotated[
         Path | None, typer.Option(help="Replay a case file from `tenfold sim shrink` instead of a seed.")
@@ -410,7 +419,7 @@ def _run_with_page(case: Case, path: Path, run_report: RunReport) -> None:
 def shrink(
     context: typer.Context,
     output: Output,
-    seed: Annotated[int, typer.Argument(help="The seed that fails.", min=0)],
+    seed: Annotated[int, typer.Argument(metavar="SEED", help="The seed that fails.", min=0)],
     file: File = None,
     duration: Duration = "2m",
     minutes: Minutes = 2.0,

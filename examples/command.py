@@ -47,7 +47,9 @@ def _preparation_steps() -> list[str]:
 @command(app)
 def example(
     output: Output,
-    name: Annotated[str | None, typer.Argument(help="The example to copy. Default: list the examples.")] = None,
+    name: Annotated[
+        str | None, typer.Argument(metavar="NAME", help="The example to copy. Default: list the examples.")
+    ] = None,
     out: Annotated[Path | None, typer.Option(help="Copy it to this new directory. Default: ./NAME.")] = None,
 ) -> None:
     """Copy an example system to a new directory, or list the examples.

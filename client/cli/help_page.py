@@ -20,8 +20,8 @@ WIDTH_MAX = 110
 NAME_WIDTH_MAX = 22
 """This leaves two thirds of 80 columns for the text."""
 GAP = "  "
-PYTHON_LIST_TYPE = re.compile(r" <list\[\w+\]>")
-"""Typer appends this to the name of an argument that takes several values."""
+PLACEHOLDERS = {"int": "N", "float": "NUMBER", "path": "PATH", "dir": "DIR", "file": "FILE", "datetime": "DATETIME"}
+"""By Typer's name of a type. The value of any other option is named after the option."""
 
 
 class Row(NamedTuple):
@@ -52,9 +52,23 @@ def _sections(command: TyperCommand | TyperGroup, context: Any, parameters: Sequ
         for parameter in parameters:
             if parameter.param_type_name == kind and (record := parameter.get_help_record(context)):
                 name, text = record
-                row = Row(PYTHON_LIST_TYPE.sub("", name), text)
+                value = placeholder(parameter)
+                row = Row(value if kind == "argument" else name.replace(parameter.display_type(context), value), text)
                 sections.setdefault(_heading(parameter, default_heading), []).append(row)
     return sections
+
+
+def placeholder(parameter: Any) -> str:
+    """Return the name of a parameter's value, such as `N` where Typer would show `<int range>`."""
+    if parameter.metavar:
+        return str(parameter.metavar)
+    type_name = str(parameter.display_type(None)).strip("<>")
+    if "%" in type_name:  # the accepted date formats
+        return "DATETIME"
+    if "|" in type_name:  # the choices
+        return type_name
+    type_name = type_name.removeprefix("list[").rstrip("]").removesuffix(" range")
+    return PLACEHOLDERS.get(type_name) or str(max(parameter.opts, key=len)).lstrip("-").upper()
 
 
 def _heading(entry: object, default: str) -> str:

@@ -10,6 +10,7 @@ from typer.main import get_command
 from docs.generate.markdown import bullets, code_list, paragraph, table
 from tenfold import compose
 from tenfold.chaos.run_command.presets import PRESETS
+from tenfold.client.cli.help_page import placeholder
 from tenfold.client.cli.output import Exit
 from tenfold.client.cli.typer_classes import RootGroup
 from tenfold.cluster.service_names import all_spellings
@@ -155,7 +156,7 @@ def _is_obvious(parameter: Parameter) -> bool:
 
 
 def _argument_usage(argument: Any) -> str:
-    name = _metavar(argument)
+    name = placeholder(argument)
     return name if argument.required or name.startswith("[") else f"[{name}]"
 
 
@@ -163,29 +164,23 @@ def _options(command: Any) -> list[Parameter]:
     return [_option(option) for option in command.params if option.param_type_name == "option"]
 
 
-def _metavar(parameter: Any) -> str:
-    """Return the placeholder of a parameter's value: `INT` where the help shows `<int>`."""
-    if parameter.metavar:
-        return str(parameter.metavar)
-    shown = str(parameter.display_type(None)).strip("<>")
-    if "%" in shown:  # the accepted date formats
-        return "DATETIME"
-    return shown if "|" in shown else shown.removeprefix("list[").rstrip("]").removesuffix(" range").upper()
-
-
 def _argument(argument: Any) -> Parameter:
-    return Parameter(_metavar(argument), f"`{_metavar(argument)}`", *_description_and_default(argument))
+    return Parameter(placeholder(argument), f"`{placeholder(argument)}`", *_description_and_default(argument))
 
 
 def _option(option: Any) -> Parameter:
-    value = "" if option.is_flag else f" {_metavar(option)}"
-    low, high = option.min, option.max
-    limits = "" if low is None else f" Minimum: {low:g}." if high is None else f" Range: {low:g} to {high:g}."
+    value = "" if option.is_flag else f" {placeholder(option)}"
+    low, high = (None if limit is None else _number(limit) for limit in (option.min, option.max))
+    limits = "" if low is None else f" Minimum: {low}." if high is None else f" Range: {low} to {high}."
     syntax = code_list(name + value for name in (*option.opts, *option.secondary_opts))
     if option.required:
         syntax += " (required)"
     description, default = _description_and_default(option)
     return Parameter(option.opts[0], syntax, description + limits, default)
+
+
+def _number(value: float) -> str:
+    return f"{value:g}" if isinstance(value, float) else str(value)
 
 
 def _description_and_default(parameter: Any) -> tuple[str, str]:

@@ -24,8 +24,10 @@ NAMES_OF_COMPARE = {"compare", "peers"}
 @command(app)
 def diff(
     output: Output,
-    a: Annotated[Path, typer.Argument(help="The first run: its folder, or a benchmark's JSON report.")],
-    b: Annotated[Path, typer.Argument(help="The run to compare with the first.")],
+    a: Annotated[
+        Path, typer.Argument(metavar="FIRST", help="The first run: its folder, or a benchmark's JSON report.")
+    ],
+    b: Annotated[Path, typer.Argument(metavar="SECOND", help="The run to compare with the first.")],
     out: OutOption = DEFAULT_OUT,
 ) -> None:
     """Compare two runs of a benchmark or of `chaos run`, and show in which figures the second is better or worse.

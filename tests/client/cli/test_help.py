@@ -33,7 +33,14 @@ def test_every_help_page_fits_80_columns_and_shows_each_option_whole(capsys, mon
         options = [option for option in command.params if option.param_type_name == "option" and not option.hidden]
         names = {name for option in options for name in (*option.opts, *option.secondary_opts)}
         assert names <= set(re.findall(r"[\w-]+", page)) and "│" not in page, path
-        assert "<list[" not in page, path
+        assert not re.search(r"<(list|str|int|float|path)\b", page), path
+
+
+def test_every_argument_has_a_name():
+    parameters = ((path, parameter) for path, command in COMMANDS.items() for parameter in command.params)
+    assert [
+        path for path, parameter in parameters if parameter.param_type_name == "argument" and not parameter.metavar
+    ] == []
 
 
 def test_the_help_of_chaos_run_is_short_and_begins_with_the_common_options(capsys, monkeypatch):

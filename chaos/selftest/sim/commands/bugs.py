@@ -70,7 +70,9 @@ class Finding(msgspec.Struct):
 
 def bugs(
     output: Output,
-    only: Annotated[str, typer.Option(help="Search only for these comma-separated bugs. Default: all.")] = "",
+    only: Annotated[
+        str, typer.Option(metavar="NAMES", help="Search only for these comma-separated bugs. Default: all.")
+    ] = "",
     seconds: Annotated[
         float,
         typer.Option(

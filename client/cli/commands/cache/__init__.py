@@ -143,7 +143,8 @@ async def configure(
         typer.Option(
             parser=parse_duration,
             metavar="DURATION",
-            help="Give this TTL, such as 1h, to keys that are written without one. 0 means no expiry.",
+            help="Give this TTL, such as 1h, to keys that are written without one. In a cache of the key-value store, "
+            "they are then deleted from the store too. 0 means no expiry.",
         ),
     ] = None,
     jitter: Annotated[
