@@ -20,7 +20,7 @@ from tenfold.chaos.selftest.checkers.outages import completed_requests, waits_on
 from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.checkers.stability import CAMPAIGN, LED
 from tenfold.chaos.selftest.history import History, Operation
-from tenfold.chaos.selftest.recovery.write_cost import WRITE_COST
+from tenfold.chaos.selftest.recovery.write_cost import WRITE_COST, WRITE_FROM_ZONE
 from tenfold.chaos.selftest.report.lock_waits import waits_of
 from tenfold.chaos.selftest.report.node_faults import count_all_faults, of_nodes
 from tenfold.chaos.selftest.report.operation_series import has_failed, is_unknown
@@ -80,7 +80,6 @@ FIGURES = (
     LOCK_WAIT,
     ZONE_WAIT,
 )
-WRITE_FROM_ZONE = "write_from_{}_ms"
 
 
 def list_figures(names: Iterable[str]) -> list[Figure]:
@@ -105,12 +104,13 @@ def measure(history: History, check: CheckResult) -> dict[str, float]:
         "max_unavailable_ms": None if history.program else result.max_unavailable_ms,
         "failed": sum(map(has_failed, history.operations)),
         "unknown": sum(map(is_unknown, history.operations)),
+        **{WRITE_FROM_ZONE.format(name): zone.write_ms for name, zone in check.zones.items()},
+        # A comparison has also timed the zones' writes before its load, which a busy host distorts much less.
         **next((event.result for event in history.cluster_events if event.f == WRITE_COST), {}),
         **_measure_latencies(history, check),
         "elections": _count_elections(history),
         "lock_wait_ms": max(lock_waits_ms, default=None),
         "zone_loss_wait_ms": max(zone_waits_ms, default=None),
-        **{WRITE_FROM_ZONE.format(name): zone.write_ms for name, zone in check.zones.items()},
     }
     return {name: value for name, value in figures.items() if value is not None}
 

@@ -3,7 +3,7 @@
 The clients take turns to put distinct keys, one at a time, so that no two writes share a message or a sync. The nodes'
 own counters give the work of all of them, including the heartbeats of that time. The event belongs to `CLUSTER`:
 
-write-cost  `result` has the median latency `write_ms`, and each figure of `COUNTERS`
+write-cost  `result` has the median latency `write_ms`, the same from each zone, and each figure of `COUNTERS`
 """
 
 import asyncio
@@ -16,9 +16,11 @@ from tenfold.chaos.selftest.history import CLUSTER, Recorder
 from tenfold.chaos.selftest.recovery.node_watch import WatchedCluster
 from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot
 from tenfold.chaos.selftest.workloads.generic.register import keys_in_shard
+from tenfold.cluster.grouping import group_by_key
 from tenfold.cluster.local.node_client import NodeClient
 
 WRITE_COST = "write-cost"
+WRITE_FROM_ZONE = "write_from_{}_ms"
 WRITES = 36
 VALUE = "v" * 100
 COUNTERS = {
@@ -57,7 +59,11 @@ async def record_write_cost(
     # A client's first write to a shard also finds the leader, and begins a session.
     await asyncio.gather(*(put(slot, next(of_shard)) for slot in slots for of_shard in keys))
     before = await read_counters()
-    latencies_ms = [await put(slots[turn % len(slots)], next(keys[turn % shards])) for turn in range(WRITES)]
+    turns = [(slots[turn % len(slots)], keys[turn // len(slots) % shards]) for turn in range(WRITES)]
+    writes = [(slot.zone, await put(slot, next(of_shard))) for slot, of_shard in turns]
     spent = await read_counters() - before
-    figures = {name: round(spent[counter] / WRITES, 2) for name, counter in COUNTERS.items()}
-    recorder.record(CLUSTER, "ok", WRITE_COST, result={"write_ms": round(median(latencies_ms), 3), **figures})
+    latencies_ms = {WRITE_FROM_ZONE.format(zone): times for zone, times in group_by_key(writes).items() if zone}
+    latencies_ms["write_ms"] = [latency_ms for _, latency_ms in writes]
+    figures = {name: round(median(times), 3) for name, times in latencies_ms.items()}
+    figures |= {name: round(spent[counter] / WRITES, 2) for name, counter in COUNTERS.items()}
+    recorder.record(CLUSTER, "ok", WRITE_COST, result=figures)

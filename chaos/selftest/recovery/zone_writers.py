@@ -19,7 +19,8 @@ from tenfold.client.core.tasks import cancel_and_wait
 from tenfold.cluster.errors import TenfoldError
 
 SHARDS_MAX = 6
-PAUSE_S = 0.3
+PAUSE_S = 1.0
+"""The time between two writes to a shard. More writes would overload a small host, and then measure that."""
 DEADLINE_TIMEOUTS = 4
 """A write outlasts a usual failover, and still fails while its zone is cut off."""
 

@@ -66,6 +66,16 @@ def test_the_figures_follow_the_sync_time_and_not_the_process_that_simulates(com
 
 
 @pytest.mark.long
+def test_a_write_from_each_zone_is_timed_before_the_load(compare):
+    zones = "--zones a,b,c --zone-rtt a:b=2ms,a:c=30ms,b:c=70ms"
+    experiment = "cluster: {nodes: 3, shards: 1}\nduration: 3s\ntimeline: [{at: 0s, for: 3s, fault: kill, target: n2}]"
+    near, far = compare(experiment, f"a.yaml {zones} --leaders a,c --seed 1")
+    for figures, minimums_ms in ((near, (2, 4, 32)), (far, (60, 100, 30))):
+        for zone, minimum_ms in zip("abc", minimums_ms, strict=True):
+            assert minimum_ms < figures[f"write_from_{zone}_ms"]["median"] < minimum_ms + 5
+
+
+@pytest.mark.long
 def test_the_lock_of_a_killed_holder_passes_on_within_its_ttl(compare, tmp_path):
     short, long = (figures["lock_wait_ms"]["median"] for figures in compare(HOLDER, "a.yaml --lock-ttl 1s,3s --seed 1"))
     assert 500 < short < 1300 and 2000 < long < 3300
