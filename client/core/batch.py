@@ -360,7 +360,8 @@ class Batcher:
                     group.count + request.count > kind.count_max or group.size + request.size > limits.request_bytes_max
                 )
                 # A stale fencing token fails the whole sub-request, so a request with `fences` never shares one.
-                if is_full or request.fences or group.requests[0].fences:
+                first = group.requests[0]
+                if is_full or request.fences or first.fences or request.is_alone or first.is_alone:
                     group = None
 
             # Charge the request to the budget. If it does not state the size of its reply, estimate that from the

@@ -80,6 +80,7 @@ class Request:
     reply_bytes: int = 0  # the maximum size of the reply, or 0 if it is not known
     error: TenfoldError | None = None  # why the last attempt failed
     in_doubt: bool = False  # whether an attempt of this command may have been applied before it was resent
+    is_alone: bool = False  # whether it shares no sub-request, because one that it was in lacked a right
     finished: bool = False
     outcome: Outcome = None
 

@@ -208,6 +208,9 @@ class ShardQueue:
     def handle_reply(self, group: RequestGroup, reply: node_pb2.SubReply, node: str) -> bool:
         """Process the reply to one sub-request. Return True if the queue may continue without a backoff."""
         if reply.code:
+            if reply.code == Code.PERMISSION_DENIED and len(group.requests) > 1 and not group.in_doubt:
+                self._split(group)
+                return True
             self._router.observations.note_refusal(node, reply.lost_peers)
             error = error_from_reply(reply.code, reply.message)
             if reply.body:
@@ -308,6 +311,14 @@ class ShardQueue:
         else:
             group.close()
             self._requeue(group.requests)
+
+    def _split(self, group: RequestGroup) -> None:
+        """Resend the requests of a group one by one. A node refuses all of them if one lacks a right."""
+        del self.in_flight[group]
+        group.close()
+        for request in group.requests:
+            request.is_alone = True
+        self._requeue(group.requests)
 
     def _requeue(self, requests: Sequence[Request]) -> None:
         """Put requests back at the front of the queue, to be grouped again."""

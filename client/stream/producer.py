@@ -318,14 +318,19 @@ class Producer:
         return batches
 
     async def _send_request(self, shard: int, batches: Sequence[PendingBatch]) -> None:
-        """Append batches in one log entry, and complete their futures."""
+        """Append batches in one log entry, and complete their futures. A missing right fails only its own topic."""
         now = self._context.clock.monotonic()
         deadline_s = max([batch.cohort.remaining_s(now) for batch in batches])
         try:
             results = await self._topics.run(shard, *[batch.to_op() for batch in batches], deadline_s=deadline_s)
         except TenfoldError as error:
-            for batch in batches:
-                batch.fail(error)
+            topics = dict.fromkeys(batch.topic for batch in batches)  # an ordered set
+            if error.code is Code.PERMISSION_DENIED and len(topics) > 1:
+                for topic in topics:
+                    await self._send_request(shard, [batch for batch in batches if batch.topic == topic])
+            else:
+                for batch in batches:
+                    batch.fail(error)
             return
         for batch, result in zip(batches, results, strict=True):
             if result.error == UNKNOWN_PARTITION:  # The topic was dropped, so its cached partition count is wrong.
