@@ -15,6 +15,9 @@ A client that finds an intent asks its primary for the decision and resolves it,
 decision within `ABORT_AFTER_S` on that client's clock, the client aborts the transaction at the primary. Percolator
 (Peng and Dabek, OSDI 2010) recovers from a crashed coordinator in the same way.
 
+A node lets a named credential send a step only with a *proof*. That of the coordinator is the secret from which it has
+derived the transaction's ID. Other clients pass on the proofs that they get with the transaction's state.
+
 An idempotency *token* makes a repeated transaction return its earlier results. It is stored with a *fingerprint* of the
 request, which detects a token that is reused for a different one.
 """
@@ -40,20 +43,18 @@ from tenfold.client.txn.requests import (
     parse_answer,
 )
 from tenfold.client.txn.resolver import DelayedResolver
+from tenfold.cluster.access.transactions import ABORT_AFTER_S, ID_TIME_BYTES, id_of
 from tenfold.cluster.errors import Code, PermissionDenied, TenfoldError, invalid
 from tenfold.cluster.service_specs import ROUTING_KEY_SUFFIX_BYTES_MAX
 from tenfold.proto.gen.entry_pb2 import Fence
 from tenfold.proto.gen.queue_pb2 import QueueOp
-from tenfold.proto.gen.txn_pb2 import Intent, Txn, TxnAnswer, TxnOp, TxnQuery, TxnResult
+from tenfold.proto.gen.txn_pb2 import Decision, Intent, Txn, TxnAnswer, TxnOp, TxnQuery, TxnResult
 
-ABORT_AFTER_S = 1.0
-"""How long a client waits for an undecided transaction that blocks it."""
 POLL_INTERVAL_S = 0.005
 """The mean time between two checks of a blocking transaction."""
 RECOVERY_WAIT_S = 2.5
 """By then, a shard's leader has resolved an abandoned intent (see node/engines/two_phase_commit/recovery.py)."""
-ID_TIME_BYTES = 4
-ID_RANDOM_BYTES = 12
+SECRET_RANDOM_BYTES = 12
 RETRYABLE_CODES = (Code.TRANSACTION_CONFLICT, Code.TRANSACTION_ABORTED)
 """The failures that other transactions cause: one holds a needed lock, or has aborted this one for being slow."""
 
@@ -198,9 +199,10 @@ class Coordinator:
         If the plan's token was already committed, this returns the stored results of the primary. Any failure that is
         not a conflict is raised.
         """
-        txn_id = self._new_transaction_id(plan)
+        secret = self._new_secret() if plan.participants else b""
+        txn_id = id_of(secret) if secret else b""  # A transaction in a single shard records no decision.
         prepare_steps = {
-            shard: Txn(step=PREPARE, id=txn_id, home=plan.primary, ops=plan.ops_of(shard))
+            shard: Txn(step=PREPARE, id=txn_id, proof=secret, home=plan.primary, ops=plan.ops_of(shard))
             for shard in plan.participants
         }
         if wait_for_locks:
@@ -208,13 +210,13 @@ class Coordinator:
         else:
             outcomes = await self._prepare_in_parallel(prepare_steps, plan.deadline)
         if all(map(_succeeded, outcomes.values())):
-            outcomes[plan.primary] = await self._commit_at_primary(plan, txn_id, wait_for_locks)
+            outcomes[plan.primary] = await self._commit_at_primary(plan, txn_id, secret, wait_for_locks)
         successes = {shard: outcome for shard, outcome in outcomes.items() if _succeeded(outcome)}
         primary_result = successes.get(plan.primary)
         # A success without `committed` is the stored result of an earlier transaction with the same token.
         committed = primary_result is not None and primary_result.committed
         if plan.participants:
-            await self._resolve_intents(plan, txn_id, committed)
+            await self._resolve_intents(plan, txn_id, secret, committed)
         if committed:
             return plan.merge_results(successes)
         if (earlier := await self._earlier_result(plan, outcomes, primary_result)) is not None:
@@ -252,9 +254,9 @@ class Coordinator:
             return
         try:
             if earlier.HasField("origin"):
-                step = Txn(step=FINISH, id=earlier.origin.id, committed=True)
-                for future in [self.send(shard, step, plan.deadline) for shard in earlier.origin.shards]:
-                    expect_result(await future)
+                intent = Intent(id=earlier.origin.id, home=plan.primary)
+                for shard in earlier.origin.shards:
+                    await self.apply_committed(shard, [intent], plan.deadline)
             else:
                 await self._apply_unnamed_intents(plan)
         except TenfoldError as error:
@@ -271,22 +273,16 @@ class Coordinator:
 
     async def _apply_committed_intents(self, shard: int, primary: int, deadline: float) -> None:
         unfinished = parse_answer(await self._send_query(shard, TxnQuery(kind=TxnQuery.LEFT), deadline))
-        for intent in unfinished.intents:
-            if intent.home == primary and await self._read_decision(intent, deadline):
-                expect_result(await self.send(shard, Txn(step=FINISH, id=intent.id, committed=True), deadline))
+        await self.apply_committed(shard, [intent for intent in unfinished.intents if intent.home == primary], deadline)
 
-    def _new_transaction_id(self, plan: Plan) -> bytes:
-        """Return a new ID: 4 bytes of time, followed by 12 random bytes.
+    def _new_secret(self) -> bytes:
+        """Return the secret of a new transaction: 4 bytes of time, followed by 12 random bytes.
 
-        The time keeps the decisions of one second in the same database pages.
-
-        A transaction in a single shard records no decision, and has an empty ID.
+        The ID starts with that time too, which keeps the decisions of one second in the same database pages.
         """
-        if not plan.participants:
-            return b""
         seconds = int(self._context.clock.monotonic()) % (1 << (8 * ID_TIME_BYTES))
-        random_part = self._context.identity.randrange(0, 1 << (8 * ID_RANDOM_BYTES))
-        return seconds.to_bytes(ID_TIME_BYTES, "big") + random_part.to_bytes(ID_RANDOM_BYTES, "big")
+        random_part = self._context.identity.randrange(0, 1 << (8 * SECRET_RANDOM_BYTES))
+        return seconds.to_bytes(ID_TIME_BYTES, "big") + random_part.to_bytes(SECRET_RANDOM_BYTES, "big")
 
     async def _prepare_in_parallel(self, steps: dict[int, Txn], deadline: float) -> Outcomes:
         """Send the PREPARE steps to their shards all at once, and return every outcome, including conflicts."""
@@ -305,7 +301,7 @@ class Coordinator:
                 break
         return outcomes
 
-    async def _commit_at_primary(self, plan: Plan, txn_id: bytes, wait_for_locks: bool) -> StepOutcome:
+    async def _commit_at_primary(self, plan: Plan, txn_id: bytes, secret: bytes, wait_for_locks: bool) -> StepOutcome:
         """Apply the primary's operations and record the decision.
 
         If the outcome is unknown, raise the error and leave the intents. A client that finds them will ask the primary.
@@ -314,7 +310,9 @@ class Coordinator:
         """
         ops = plan.ops_of(plan.primary)
         # The default kind of step, RUN, applies the operations at once.
-        step = Txn(id=txn_id, shards=plan.participants, token=plan.token, fingerprint=plan.fingerprint, ops=ops)
+        step = Txn(
+            id=txn_id, proof=secret, shards=plan.participants, token=plan.token, fingerprint=plan.fingerprint, ops=ops
+        )
         if wait_for_locks:
             outcome = await self._send_until_unblocked(plan.primary, step, plan.deadline, plan.fences)
         else:
@@ -323,13 +321,13 @@ class Coordinator:
             raise outcome
         return outcome
 
-    async def _resolve_intents(self, plan: Plan, txn_id: bytes, committed: bool) -> None:
+    async def _resolve_intents(self, plan: Plan, txn_id: bytes, secret: bytes, committed: bool) -> None:
         """Send the decision to the participants, or leave a commit to the resolver if the plan allows a delay.
 
         After a commit, this waits for the plan's `awaited_participants`. If one of them fails, it raises
         DEADLINE_EXCEEDED although the transaction has committed.
         """
-        step = Txn(step=FINISH, id=txn_id, committed=committed)
+        step = Txn(step=FINISH, id=txn_id, proof=secret, committed=committed)
         awaited = plan.awaited_participants() if committed else []
         if committed and plan.delay_resolution and not awaited:
             for shard in plan.participants:
@@ -371,28 +369,37 @@ class Coordinator:
     ) -> None:
         """Return once an intent in `shard` is resolved. Resolve it here as soon as its transaction is decided.
 
-        A transaction that is still undecided after `abort_after_s` is aborted. Raises TRANSACTION_CONFLICT if
-        `deadline` comes first.
+        A transaction that is still undecided after `abort_after_s` is aborted. A named credential must also wait until
+        the intent is `ABORT_AFTER_S` old. Raises TRANSACTION_CONFLICT if `deadline` comes first.
         """
         self._resolver.on_conflict()
         clock = self._context.clock
         abort_at = clock.monotonic() + abort_after_s
-        while (await self._read_transaction_state(shard, intent.id, deadline)).intents:
-            committed = await self._read_decision(intent, deadline)
-            if committed is None and clock.monotonic() > abort_at:
-                abort = Txn(step=Txn.SETTLE, id=intent.id)  # This records an abort, unless the commit comes first.
-                committed = expect_result(await self.send(intent.home, abort, deadline)).committed
-            if committed is not None:
-                expect_result(await self.send(shard, Txn(step=FINISH, id=intent.id, committed=committed), deadline))
+        while (state := await self._read_transaction_state(shard, intent.id, deadline)).intents:
+            decision = await self._read_decision(intent, deadline)
+            if decision is None and clock.monotonic() > abort_at and not state.is_too_early_to_abort:
+                decision = await self._abort_if_undecided(intent, state.abort_proof, deadline)
+            if decision is not None:
+                await self._apply_decision(shard, decision, deadline)
                 return
             if clock.monotonic() > deadline:
                 raise TenfoldError(Code.TRANSACTION_CONFLICT)
             await asyncio.sleep(POLL_INTERVAL_S * (0.5 + self._context.random.random()))  # with jitter
 
-    async def _read_decision(self, intent: Intent, deadline: float) -> bool | None:
-        """Ask the intent's primary whether its transaction committed. Return None if it is undecided."""
+    async def _read_decision(self, intent: Intent, deadline: float) -> Decision | None:
+        """Ask the intent's primary for the decision. Return None if the transaction is undecided."""
         decisions = (await self._read_transaction_state(intent.home, intent.id, deadline)).decisions
-        return decisions[0].committed if decisions else None
+        return decisions[0] if decisions else None
+
+    async def _abort_if_undecided(self, intent: Intent, proof: bytes, deadline: float) -> Decision:
+        """Have the intent's primary record an abort, unless the commit comes first, and return the decision."""
+        result = expect_result(await self.send(intent.home, Txn(step=Txn.SETTLE, id=intent.id, proof=proof), deadline))
+        return Decision(id=intent.id, committed=result.committed, proof=result.proof)
+
+    async def _apply_decision(self, shard: int, decision: Decision, deadline: float) -> None:
+        """Have `shard` apply or discard its intent of a decided transaction."""
+        step = Txn(step=FINISH, id=decision.id, committed=decision.committed, proof=decision.proof)
+        expect_result(await self.send(shard, step, deadline))
 
     async def _read_transaction_state(
         self, shard: int, txn_id: bytes, deadline: float, kind: RequestKind = LINEARIZABLE_QUERY
@@ -444,8 +451,9 @@ class Coordinator:
         """Have `shard` apply those of its intents whose transactions have committed. Return whether there were any."""
         has_applied = False
         for intent in intents:
-            if await self._read_decision(intent, deadline):
-                expect_result(await self.send(shard, Txn(step=FINISH, id=intent.id, committed=True), deadline))
+            decision = await self._read_decision(intent, deadline)
+            if decision is not None and decision.committed:
+                await self._apply_decision(shard, decision, deadline)
                 has_applied = True
         return has_applied
 

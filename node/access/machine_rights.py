@@ -123,6 +123,8 @@ def check_stream_op(credential: Credential, op: StreamOp) -> None:
     elif op.kind in TOPIC_ADMINISTRATION:
         credential.require(Right.ADMIN, "stream", op.topic)
     elif op.kind == StreamOp.OFFSET:
+        if op.producer:
+            credential.require_admin("adding an offset to a transaction without a Kafka client")
         credential.require(Right.READ, "stream", op.topic)
         if not credential.allows(Right.ADMIN, "stream", op.topic):  # Dropping a topic deletes all its offsets.
             consumer_group = op.name

@@ -20,8 +20,9 @@ from google.protobuf.message import DecodeError, Message
 from tenfold.cluster.access.credential import Credential
 from tenfold.cluster.access.grants import Right
 from tenfold.cluster.access.keys import can_read_key
+from tenfold.cluster.access.transactions import ID_BYTES
 from tenfold.cluster.errors import TenfoldError, invalid
-from tenfold.node.access import machine_rights, store_rights
+from tenfold.node.access import machine_rights, store_rights, transaction_proofs
 from tenfold.node.access.resource_names import ResourceNames
 from tenfold.node.access.sessions import decrypt_session, encrypt_session, scope_token
 from tenfold.proto.gen.cache_pb2 import CacheRequest
@@ -33,9 +34,8 @@ from tenfold.proto.gen.txn_pb2 import Txn, TxnCommand, TxnQuery
 
 QUOTED_SERVICE_MAX = 20
 """The most characters of an unknown service's name that an error message repeats."""
-TRANSACTION_ID_BYTES = 16
 CLIENT_STEPS = frozenset((Txn.RUN, Txn.PREPARE, Txn.FINISH, Txn.SETTLE))
-"""The steps of a transaction that any credential may send.
+"""The steps of a transaction that any credential may send, with a proof (see transaction_proofs.py).
 
 They are those of two-phase commit: RUN applies or commits, PREPARE prepares, SETTLE asks for the decision and aborts if
 there is none, and FINISH applies the decision to a prepared shard.
@@ -60,41 +60,47 @@ class NativeGuard:
 
         The replies are in the order of the sub-requests, without the keys and locks that the credential must not see.
         """
-        refusals = [await self._authorize(credential, sub) for sub in request.requests]
         allowed = CallRequest(cluster_id=request.cluster_id, principal=credential.name, deadline_ms=request.deadline_ms)
-        allowed.requests.extend(sub for sub, refusal in zip(request.requests, refusals, strict=True) if refusal is None)
+        bodies: list[Message | None] = []
+        refusals: dict[int, SubReply] = {}  # by position in the call
+        for position, sub in enumerate(request.requests):
+            try:
+                bodies.append(await self._authorize(credential, sub))
+                allowed.requests.append(sub)
+            except TenfoldError as error:
+                refusals[position] = SubReply(code=error.code, message=error.message)
         served = await serve(allowed) if allowed.requests else CallReply()
-        for sub, reply in zip(allowed.requests, served.replies, strict=True):
-            _filter_reply(credential, sub, reply)
+        for body, reply in zip(bodies, served.replies, strict=True):
+            _filter_reply(credential, body, reply)
         served_replies = iter(served.replies)
-        replies = [next(served_replies) if refusal is None else refusal for refusal in refusals]
+        replies = [refusals.get(position) or next(served_replies) for position in range(len(request.requests))]
         return CallReply(epoch=served.epoch, replies=replies)
 
-    async def _authorize(self, credential: Credential, sub: SubRequest) -> SubReply | None:
-        """Return the error reply for a sub-request that is not allowed, or None if it is.
+    async def _authorize(self, credential: Credential, sub: SubRequest) -> Message | None:
+        """Return the parsed body of a sub-request, if it has one. Raises TenfoldError unless it is allowed.
 
         An allowed one is changed in place: its body is encoded again, and its session id is decrypted for the shard.
 
         Besides the rights that its body needs, a sub-request needs the write right on each lock whose fencing token it
         carries in `fences`.
         """
-        try:
-            for fence in sub.fences:
-                credential.require(Right.WRITE, "lock", fence.name)
-            if sub.mode != OPEN_SESSION:
-                check = self._check_query if sub.mode == QUERY else self._check_command
-                checked_body = await check(credential, sub.capability, sub.body)
-                sub.body = checked_body.SerializeToString()
-        except DecodeError:
-            error = invalid("body", "not a valid message")
-            return SubReply(code=error.code, message=error.message)
-        except TenfoldError as error:
-            return SubReply(code=error.code, message=error.message)
+        for fence in sub.fences:
+            credential.require(Right.WRITE, "lock", fence.name)
         if sub.session:
             sub.session = decrypt_session(sub.session, credential.session_key)
-        return None
+        if sub.mode == OPEN_SESSION:
+            return None
+        try:
+            if sub.mode == QUERY:
+                body = await self._check_query(credential, sub.capability, sub.body)
+            else:
+                body = await self._check_command(credential, sub.capability, sub.body, sub.shard)
+        except DecodeError:
+            raise invalid("body", "not a valid message") from None
+        sub.body = body.SerializeToString()
+        return body
 
-    async def _check_command(self, credential: Credential, service: str, body: bytes) -> Message:
+    async def _check_command(self, credential: Credential, service: str, body: bytes, shard: int) -> Message:
         """Parse and check a command, and return the message to pass on. Raises PermissionDenied or DecodeError."""
         match service:
             case "kv":
@@ -113,22 +119,23 @@ class NativeGuard:
             case "txn":
                 txn_command = TxnCommand.FromString(body)
                 for txn in txn_command.ops:
-                    await self._check_step(credential, txn)
+                    await self._check_step(credential, txn, shard)
                 return txn_command
             case "cache":
                 return _limit_to(credential, body)
         raise credential.refusal(f"admin:all, which a command of {service[:QUOTED_SERVICE_MAX]} needs")
 
-    async def _check_step(self, credential: Credential, txn: Txn) -> None:
+    async def _check_step(self, credential: Credential, txn: Txn, shard: int) -> None:
         """Check a step of a transaction, and replace its idempotency token by one that is private to the credential.
 
-        The step needs the rights of its operations. FINISH and SETTLE carry none, so any client may resolve a
-        transaction whose random id it has learned in a conflict. Only RUN may omit the id. A step that is not in
-        CLIENT_STEPS, or whose id has another length, needs an administrator.
+        The step needs the rights of its operations, and a proof for its id. Only RUN may omit the id. A step that is
+        not in CLIENT_STEPS, or whose id has another length, needs an administrator.
         """
-        has_valid_id = len(txn.id) == TRANSACTION_ID_BYTES or (txn.step == Txn.RUN and not txn.id)
+        has_valid_id = len(txn.id) == ID_BYTES or (txn.step == Txn.RUN and not txn.id)
         if txn.step not in CLIENT_STEPS or not has_valid_id:
             credential.require_admin("this step of a transaction")
+        if txn.id:
+            transaction_proofs.check_proof(credential, txn, shard)
         for op in txn.ops:
             await store_rights.check_op(credential, op, self.names)
         if txn.token:
@@ -159,7 +166,7 @@ class NativeGuard:
                 if txn_query.kind == TxnQuery.LAYER:
                     await store_rights.check_query(credential, txn_query.op, self.names)
                 elif txn_query.kind == TxnQuery.STATE:
-                    is_idempotency_token = len(txn_query.op.key) != TRANSACTION_ID_BYTES
+                    is_idempotency_token = len(txn_query.op.key) != ID_BYTES
                     if is_idempotency_token:
                         txn_query.op.key = scope_token(txn_query.op.key, credential.session_key)
                 else:
@@ -177,22 +184,29 @@ def _limit_to(credential: Credential, body: bytes) -> CacheRequest:
     return request
 
 
-def _filter_reply(credential: Credential, sub: SubRequest, reply: SubReply) -> None:
-    """Encrypt the session id of a reply, and remove the keys and locks that the credential must not see."""
+def _filter_reply(credential: Credential, body: Message | None, reply: SubReply) -> None:
+    """Encrypt the session id of a reply, remove the keys and locks that the credential must not see, and add proofs.
+
+    `body` is that of the sub-request.
+    """
     if reply.session:
         reply.session = encrypt_session(reply.session, credential.session_key)
-    if reply.code or sub.mode != QUERY:
+    if reply.code:
         return
-    if sub.capability == "kv" and KvQuery.FromString(sub.body).HasField("scan"):
+    if isinstance(body, KvQuery) and body.HasField("scan"):
         page = KvAnswer.FromString(reply.body)
         readable = [item for item in page.items if can_read_key(credential, item.key)]
         count = page.count - (len(page.items) - len(readable))
         filtered = KvAnswer(items=readable, count=count, more=page.more, next=page.next, locks=page.locks)
         reply.body = filtered.SerializeToString()
-    elif sub.capability == "lock" and LockQuery.FromString(sub.body).HasField("edges"):
+    elif isinstance(body, LockQuery) and body.HasField("edges"):
         graph = LockAnswer.FromString(reply.body)
         edges = [edge for edge in graph.edges if credential.allows(Right.WRITE, "lock", edge.name)]
         reply.body = LockAnswer(edges=edges, more=graph.more).SerializeToString()
+    elif isinstance(body, TxnQuery) and body.kind == TxnQuery.STATE:
+        reply.body = transaction_proofs.prove_state(credential, reply.body)
+    elif isinstance(body, TxnCommand):
+        reply.body = transaction_proofs.prove_results(credential, body, reply.body)
 
 
 def filter_key_events(credential: Credential, reply: WatchReply) -> None:

@@ -126,6 +126,7 @@ class Txn(_message.Message):
     WIPE_FIELD_NUMBER: _builtins.int
     RESTORED_FIELD_NUMBER: _builtins.int
     FURTHER_NUMBERS_FIELD_NUMBER: _builtins.int
+    PROOF_FIELD_NUMBER: _builtins.int
     step: Global___Txn.Step.ValueType
     id: _builtins.bytes
     home: _builtins.int
@@ -136,6 +137,8 @@ class Txn(_message.Message):
     """FINISH"""
     fingerprint: _builtins.bytes
     """RUN: the fingerprint of the request that `token` stands for"""
+    proof: _builtins.bytes
+    """with `id`: why a named credential may send the step; see node/access/transaction_proofs.py"""
     @_builtins.property
     def ops(self) -> _containers.RepeatedCompositeFieldContainer[Global___TxnOp]: ...
     @_builtins.property
@@ -173,10 +176,11 @@ class Txn(_message.Message):
         wipe: Global___DatabaseWipe | None = ...,
         restored: Global___TableRows | None = ...,
         further_numbers: _abc.Iterable[_builtins.int] | None = ...,
+        proof: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["restored", b"restored", "wipe", b"wipe"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["committed", b"committed", "fingerprint", b"fingerprint", "further_numbers", b"further_numbers", "home", b"home", "id", b"id", "numbers", b"numbers", "ops", b"ops", "restored", b"restored", "shards", b"shards", "step", b"step", "token", b"token", "wipe", b"wipe"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["committed", b"committed", "fingerprint", b"fingerprint", "further_numbers", b"further_numbers", "home", b"home", "id", b"id", "numbers", b"numbers", "ops", b"ops", "proof", b"proof", "restored", b"restored", "shards", b"shards", "step", b"step", "token", b"token", "wipe", b"wipe"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -347,6 +351,7 @@ class TxnResult(_message.Message):
     FINGERPRINT_FIELD_NUMBER: _builtins.int
     WIPED_IN_COMMIT_FIELD_NUMBER: _builtins.int
     ORIGIN_FIELD_NUMBER: _builtins.int
+    PROOF_FIELD_NUMBER: _builtins.int
     code: _builtins.int
     message: _builtins.str
     failed: _builtins.int
@@ -359,6 +364,8 @@ class TxnResult(_message.Message):
     """the fingerprint that was stored with the token"""
     wiped_in_commit: _builtins.int
     """WIPE: the number of this commit if it leaves nothing to delete, and otherwise 0"""
+    proof: _builtins.bytes
+    """SETTLE, for a named credential: allows FINISH with this decision"""
     @_builtins.property
     def blocker(self) -> Global___Intent:
         """the transaction that holds a needed lock"""
@@ -384,10 +391,11 @@ class TxnResult(_message.Message):
         fingerprint: _builtins.bytes = ...,
         wiped_in_commit: _builtins.int = ...,
         origin: Global___Txn | None = ...,
+        proof: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["blocker", b"blocker", "origin", b"origin"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocker", b"blocker", "code", b"code", "committed", b"committed", "failed", b"failed", "fingerprint", b"fingerprint", "message", b"message", "origin", b"origin", "results", b"results", "wait_ms", b"wait_ms", "wiped_in_commit", b"wiped_in_commit"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocker", b"blocker", "code", b"code", "committed", b"committed", "failed", b"failed", "fingerprint", b"fingerprint", "message", b"message", "origin", b"origin", "proof", b"proof", "results", b"results", "wait_ms", b"wait_ms", "wiped_in_commit", b"wiped_in_commit"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -479,11 +487,14 @@ class Decision(_message.Message):
     SHARDS_FIELD_NUMBER: _builtins.int
     COMMITTED_FIELD_NUMBER: _builtins.int
     RESULT_FIELD_NUMBER: _builtins.int
+    PROOF_FIELD_NUMBER: _builtins.int
     id: _builtins.bytes
     """a transaction ID or an idempotency token"""
     committed: _builtins.bool
     result: _builtins.bytes
     """for a token: the stored TxnResult"""
+    proof: _builtins.bytes
+    """STATE, for a named credential: allows FINISH with this decision"""
     @_builtins.property
     def shards(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """the prepared shards"""
@@ -495,10 +506,11 @@ class Decision(_message.Message):
         shards: _abc.Iterable[_builtins.int] | None = ...,
         committed: _builtins.bool = ...,
         result: _builtins.bytes = ...,
+        proof: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["committed", b"committed", "id", b"id", "result", b"result", "shards", b"shards"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["committed", b"committed", "id", b"id", "proof", b"proof", "result", b"result", "shards", b"shards"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -514,9 +526,19 @@ class TxnAnswer(_message.Message):
     OUTBOX_FIELD_NUMBER: _builtins.int
     NUMBERS_FIELD_NUMBER: _builtins.int
     MORE_FIELD_NUMBER: _builtins.int
+    INTENT_AGE_MS_FIELD_NUMBER: _builtins.int
+    ABORT_PROOF_FIELD_NUMBER: _builtins.int
+    IS_TOO_EARLY_TO_ABORT_FIELD_NUMBER: _builtins.int
     body: _builtins.bytes
     more: _builtins.bool
     """the outbox may have further entries"""
+    intent_age_ms: _builtins.int
+    """STATE: the shard time since the intent was stored"""
+    abort_proof: _builtins.bytes
+    """STATE, for a named credential: one of these is set if there is an intent.
+    allows SETTLE in the intent's primary
+    """
+    is_too_early_to_abort: _builtins.bool
     @_builtins.property
     def intents(self) -> _containers.RepeatedCompositeFieldContainer[Global___Intent]:
         """LAYER: those that would write what was read"""
@@ -540,10 +562,13 @@ class TxnAnswer(_message.Message):
         outbox: _abc.Iterable[Global___TxnOp] | None = ...,
         numbers: _abc.Iterable[_builtins.int] | None = ...,
         more: _builtins.bool = ...,
+        intent_age_ms: _builtins.int = ...,
+        abort_proof: _builtins.bytes = ...,
+        is_too_early_to_abort: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["body", b"body", "decisions", b"decisions", "intents", b"intents", "more", b"more", "numbers", b"numbers", "outbox", b"outbox"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["abort_proof", b"abort_proof", "body", b"body", "decisions", b"decisions", "intent_age_ms", b"intent_age_ms", "intents", b"intents", "is_too_early_to_abort", b"is_too_early_to_abort", "more", b"more", "numbers", b"numbers", "outbox", b"outbox"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -48,7 +48,7 @@ Work that only one sweep finds may still be finished by its own client.
 SWEEPS_BEFORE_ABORT = 3
 """How many sweeps in a row must find an intent before it is resolved, with an abort if it is undecided.
 
-By then its age has reached `ABORT_AFTER_S` (client/txn/coordinator.py), so the cleanup does not wait for a decision.
+By then its age has reached `ABORT_AFTER_S`, so the cleanup does not wait for a decision.
 """
 FULL_SWEEPS_BEFORE_CLEANUP = 1
 """The open transactions of streams are handed to the client as soon as a full sweep finds them."""

@@ -149,9 +149,9 @@ async def test_a_commit_fails_if_its_message_has_not_reached_its_queue(monkeypat
         await client.queue.create(queue, fifo=True)
         resolve = client.txn._resolve_intents
 
-        async def crash_and_resolve(plan, txn_id, committed):
+        async def crash_and_resolve(*arguments):
             await world.crash(world.victim)
-            await resolve(plan, txn_id, committed)
+            await resolve(*arguments)
 
         monkeypatch.setattr(client.txn, "_resolve_intents", crash_and_resolve)
         with pytest.raises(TenfoldError, match="committed, but some of its keys or messages") as raised:

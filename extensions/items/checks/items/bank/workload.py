@@ -25,8 +25,8 @@ from tenfold.chaos.selftest.workloads.generic.interface import WorkloadSpec
 from tenfold.client.client import Client
 from tenfold.client.queue import send_op
 from tenfold.client.txn import Transactions
-from tenfold.client.txn.coordinator import ABORT_AFTER_S
 from tenfold.client.txn.requests import StepOutcome
+from tenfold.cluster.access.transactions import ABORT_AFTER_S
 from tenfold.extensions.items import client as items
 from tenfold.extensions.items.attribute_values import Document
 from tenfold.proto.gen.entry_pb2 import Fence
