@@ -107,6 +107,7 @@ async def test_a_reader_can_apply_a_commit_but_not_undo_it(monkeypatch):
         assert await values(client) == [b"new", b"new"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("other", ["reader", "writer"])
 async def test_a_blocked_client_aborts_an_expired_transaction(monkeypatch, other):
     async with paused_transaction(monkeypatch, other, before="_commit_at_primary") as paused:
