@@ -4,17 +4,22 @@ They are stored in `master-keys` in the cluster's directory, which may be a symb
 a name and 32 bytes in hexadecimal. The last key is the newest and encrypts new data keys. A *ring* is the set of
 master keys by name (see cluster/formats/key_ring.py).
 
+A *twin* beside the file, or beside the link's target, is a second copy. The keys are those of all intact copies, and
+whoever reads them rewrites a copy that is missing, damaged or older.
+
 Releases up to 0.8.0 made a node whose directory is a link use a file beside the link's target instead. These *stray*
 keys are *adopted*, that is, copied into the cluster's file. Their file is never changed, because clusters may share it.
 
 Invariant: a key is removed only when no data key is encrypted with it or can still be.
 """
 
+import errno
 import fcntl
 import os
 import secrets
 from collections.abc import Callable
 from contextlib import suppress
+from functools import reduce
 from pathlib import Path
 
 from cryptography.exceptions import InvalidTag
@@ -24,10 +29,13 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.formats import key_ring
 from tenfold.cluster.formats.key_ring import KEY_BYTES, DamagedKeys, Ring
 from tenfold.cluster.local.durable_files import replace_file
-from tenfold.cluster.local.layout import MASTER_KEYS, NODE_FILE
+from tenfold.cluster.local.layout import MASTER_KEYS, NODE_FILE, TWIN_SUFFIX
 
 FORMAT = 1
 NONCE_BYTES = 12
+
+FileVersion = tuple[int, int] | None
+"""A file's modification time and size, or None if it is missing."""
 
 
 class DataKeyCipher:
@@ -76,29 +84,52 @@ class DataKeyCipher:
 
 
 class MasterKeys(DataKeyCipher):
-    """The master key file. All nodes of a local cluster share one, and otherwise each host has its own."""
+    """The master key file and its twin. All nodes of a local cluster share them, and each host has its own."""
 
     def __init__(self, path: Path) -> None:
         super().__init__({})
         self._path = path
-        self._cached_version: tuple[int, int] | None = None  # The file's modification time and size when it was read.
+        self._cached_versions: list[FileVersion] = []  # Those of the copies when they were read.
+
+    def _copies(self) -> list[Path]:
+        """Return the file, its twin, and for a link also the twin that the file had before it was moved."""
+        path = self._path.resolve()
+        copies = [path, _twin_of(path)]
+        return [*copies, _twin_of(self._path)] if self._path.is_symlink() else copies
+
+    def _exists(self) -> bool:
+        """Return whether there is a copy or a link, even a damaged or dangling one."""
+        return os.path.lexists(self._path) or _twin_of(self._path).exists()
+
+    def _is_dangling(self) -> bool:
+        """Return whether the file is a link that leads to no copy, for example on a disk that is not mounted yet."""
+        return self._path.is_symlink() and not self._path.exists() and not _twin_of(self._path.resolve()).exists()
 
     def _load_keys(self) -> Ring:
         """Return the keys by name, rereading the file if it has changed. The first process to need a key creates it."""
-        if not self._path.exists():
+        if not self._exists():
             self._update_file(lambda stored: stored or key_ring.new_key())
-        status = self._path.stat()
-        if (status.st_mtime_ns, status.st_size) != self._cached_version:
-            self._ring = _read_ring(self._path)
-            self._cached_version = (status.st_mtime_ns, status.st_size)
+        versions = [*map(_version_of, self._copies())]
+        if versions != self._cached_versions:
+            try:
+                self.sync_copies()
+            except OSError:  # A full or read-only disk must not keep the keys from being used. The next use retries.
+                versions = []
+            self._ring = _read_copies(self._copies())
+            self._cached_versions = versions
         return self._ring
+
+    def sync_copies(self) -> None:
+        """Rewrite a copy that is missing, damaged or older. This never generates a key. Raises DamagedKeys."""
+        if self._exists():
+            self._update_file(lambda stored: stored)
 
     def merge(self, ring: Ring) -> Ring:
         """Merge the keys of another host into the file, and return the result. This never generates a key.
 
         Generations that `ring` has dropped are removed from the file (see `key_ring.merge`).
         """
-        stored = self._load_keys() if self._path.exists() or self._path.is_symlink() else {}
+        stored = self._load_keys() if self._exists() else {}
         if key_ring.merge(stored, ring) == stored:
             return stored
         self._update_file(lambda stored: key_ring.merge(stored, ring))
@@ -110,10 +141,10 @@ class MasterKeys(DataKeyCipher):
 
     def open(self, sealed: bytes, name: str) -> bytes:
         """Decrypt a data key. A missing file is not created for that, because a new key would decrypt nothing."""
-        is_known = os.path.lexists(self._path) and name in self._load_keys()
+        is_known = self._exists() and name in self._load_keys()
         if not is_known and name in (strays := self.read_strays()):
             self.adopt({name: strays[name]})
-        if not os.path.lexists(self._path):
+        if not self._exists():
             raise TenfoldError(Code.CONDITION_FAILED, f"{_display_path(self._path)} is missing; restore it or a backup")
         return super().open(sealed, name)
 
@@ -123,20 +154,22 @@ class MasterKeys(DataKeyCipher):
         return {name: key for ring in rings for name, key in ring.items()}
 
     def read_with_strays(self) -> Ring:
-        """Return the file's keys and the stray ones, without writing anything. A missing or damaged file has none.
+        """Return the file's keys and the stray ones, without writing anything. A missing or damaged copy has none.
 
-        Raises OSError if the file is unreadable or a dangling link.
+        Raises OSError if a copy is unreadable, or the file is a dangling link.
         """
+        if self._is_dangling():
+            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), str(self._path))
         try:
-            stored = _read_ring(self._path) if os.path.lexists(self._path) else {}
+            stored = _read_copies(self._copies())
         except DamagedKeys:
             stored = {}
-        return _with_strays(stored, self.read_strays())
+        return _union(stored, self.read_strays())
 
     def adopt(self, strays: Ring) -> None:
         """Add stray keys to the file."""
         if strays:
-            self._update_file(lambda stored: _with_strays(stored, strays))
+            self._update_file(lambda stored: _union(stored, strays))
 
     def renew(self) -> None:
         """Start a key rotation by adding a master key.
@@ -150,42 +183,47 @@ class MasterKeys(DataKeyCipher):
         self._update_file(lambda stored: {name: key for name, key in stored.items() if name not in names})
 
     def _update_file(self, update: Callable[[Ring], Ring], *, replaces_damaged: bool = False) -> None:
-        """Replace the file's ring with `update(ring)`, under a lock on its directory.
+        """Replace the ring of both copies with `update(ring)`, under a lock on the file's directory.
 
-        Raises Unavailable if the file is a dangling symbolic link, for example to a disk that is not mounted yet.
+        Raises Unavailable if the file is a dangling symbolic link.
         """
-        if self._path.is_symlink() and not self._path.exists():
+        if self._is_dangling():
             raise TenfoldError(Code.UNAVAILABLE, f"{self._path.name} links to {self._path.resolve()}: no such file")
         directory = os.open(self._path.parent, os.O_RDONLY)
         try:
             fcntl.flock(directory, fcntl.LOCK_EX)
-            path = self._path.resolve()
+            copies = self._copies()
             try:
-                stored = _read_ring(path) if path.exists() else {}
+                stored = _read_copies(copies)
             except DamagedKeys:
                 if not replaces_damaged:
                     raise
                 stored = {}
-            replace_file(path, "".join(f"{line}\n" for line in format_ring(update(stored))).encode())
-            self._cached_version = None  # The new file may have the same size and, on a coarse clock, the same time.
+            content = "".join(f"{line}\n" for line in format_ring(update(stored))).encode()
+            path, twin, *former_twins = copies
+            replace_file(path, content)
+            replace_file(twin, content)
+            for former_twin in former_twins:  # The user has taken the keys off this disk.
+                former_twin.unlink(missing_ok=True)
+            self._cached_versions = []  # The new file may have the same size and, on a coarse clock, the same time.
         finally:
             os.close(directory)
 
 
 def read_keys_beside(node_directory: Path) -> Ring:
     """Return the stray keys of a node. A file that is damaged or belongs to another user has none."""
-    with suppress(OSError, DamagedKeys):
+    with suppress(OSError, ValueError):
         if node_directory.is_symlink() and (node_directory / NODE_FILE).exists():
             path = node_directory.resolve().with_name(MASTER_KEYS)
             if path.stat().st_uid == (node_directory / NODE_FILE).stat().st_uid:
-                return _read_ring(path)
+                return parse_ring(path.read_bytes())
     return {}
 
 
-def _with_strays(stored: Ring, strays: Ring) -> Ring:
-    """Return both rings as one. The newest key stays the newest, unless a stray one is of a later generation."""
+def _union(stored: Ring, other: Ring) -> Ring:
+    """Return both rings as one. The newest key of `stored` stays the newest, unless `other` has a later generation."""
     newest_generation = max(map(key_ring.generation_of, stored), default=0)
-    missing = {name: key for name, key in strays.items() if name not in stored}
+    missing = {name: key for name, key in other.items() if name not in stored}
     older = {name: key for name, key in missing.items() if key_ring.generation_of(name) <= newest_generation}
     return older | stored | missing
 
@@ -194,11 +232,39 @@ def _display_path(path: Path) -> Path:
     return path.parent.resolve() / path.name
 
 
-def _read_ring(path: Path) -> Ring:
-    """Return the keys in a master key file. Raises DamagedKeys."""
-    with suppress(ValueError):
-        return parse_ring(path.read_bytes())
-    raise DamagedKeys(Code.CONDITION_FAILED, f"{_display_path(path)} is damaged; restore that file or a backup")
+def _twin_of(path: Path) -> Path:
+    return path.with_name(path.name + TWIN_SUFFIX)
+
+
+def _version_of(path: Path) -> FileVersion:
+    try:
+        status = path.stat()
+    except FileNotFoundError:
+        return None
+    return status.st_mtime_ns, status.st_size
+
+
+def _read_copies(copies: list[Path]) -> Ring:
+    """Return the keys of all intact copies, or none if there is no copy.
+
+    Raises DamagedKeys if all that exist are damaged, or if they differ in a key that has no checksum.
+    """
+    rings: dict[Path, Ring] = {}
+    damaged = []
+    for path in copies:
+        try:
+            rings[path] = parse_ring(path.read_bytes())
+        except FileNotFoundError:
+            continue
+        except ValueError:
+            damaged.append(path)
+    if damaged and not rings:
+        raise DamagedKeys(Code.CONDITION_FAILED, f"{damaged[0]} is damaged; restore that file or a backup")
+    keys: Ring = reduce(_union, rings.values(), {})
+    if disputed := [name for ring in rings.values() for name, key in ring.items() if key != keys[name]]:
+        problem = f"{' and '.join(map(str, rings))} differ in the key {disputed[0]}"
+        raise DamagedKeys(Code.CONDITION_FAILED, f"{problem}; move one away, and check that objects can be read")
+    return keys
 
 
 def parse_ring(content: bytes) -> Ring:

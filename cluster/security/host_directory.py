@@ -2,7 +2,7 @@
 
 DIR/lock                     flock: held while the node runs
 DIR/enrollment               a random id of this host's request to join, until the cluster has answered
-DIR/master-keys              the keys for encrypted objects (cluster/local/master_keys.py)
+DIR/master-keys              the keys for encrypted objects, with a twin (cluster/local/master_keys.py)
 DIR/.tenfold-recovered       the new node of `tenfold recover`, until it has taken the old one's place
 DIR/before-recovery          the old node of each recovery, in the folders 1, 2, ...
 DIR/<node>/                  the node's directory, as in a local cluster (cluster/local/layout.py)

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.local.durable_files import make_directory, replace_file
-from tenfold.cluster.local.layout import BEFORE_RECOVERY, MASTER_KEYS, STAGING, Layout
+from tenfold.cluster.local.layout import BEFORE_RECOVERY, MASTER_KEY_FILES, MASTER_KEYS, STAGING, Layout
 from tenfold.cluster.local.master_keys import MasterKeys
 from tenfold.node.storage.disk import fsync_directory
 
@@ -138,11 +138,11 @@ def prepare_previous_directory(root: Path) -> Path:
     if latest is not None and latest.is_dir() and not any(latest.iterdir()):
         directory = latest  # An interrupted attempt has left it.
     make_directory(directory, 0o700)
-    keys_path = root / MASTER_KEYS
-    master_keys = MasterKeys(keys_path)
+    master_keys = MasterKeys(root / MASTER_KEYS)
     master_keys.adopt(master_keys.read_strays())  # Only the old nodes' links lead to them.
-    if keys_path.exists():
-        replace_file(directory / MASTER_KEYS, keys_path.read_bytes())
+    for name in MASTER_KEY_FILES:
+        if (root / name).exists():
+            replace_file(directory / name, (root / name).read_bytes())
     return directory
 
 

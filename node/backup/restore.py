@@ -33,7 +33,7 @@ from tenfold.cluster.local.client_tls import TLS_DIRECTORY, ClientTls
 from tenfold.cluster.local.cluster_file import ClusterFile, check_settings, new_cluster
 from tenfold.cluster.local.durable_files import make_directory, replace_file
 from tenfold.cluster.local.free_ports import free_ports
-from tenfold.cluster.local.layout import MASTER_KEYS, Layout
+from tenfold.cluster.local.layout import MASTER_KEY_FILES, MASTER_KEYS, Layout
 from tenfold.cluster.local.local_cluster import REPLICAS
 from tenfold.cluster.local.lock import directory_lock
 from tenfold.cluster.protocols import PROTOCOLS
@@ -148,7 +148,7 @@ def _require_no_cluster(layout: Layout) -> None:
 def _require_vacant(layout: Layout, cluster: ClusterFile) -> None:
     """Raise InvalidArgument if anything in the directory is in the way of the new cluster's files."""
     layout.check_vacant()
-    occupied = [name for name in (MASTER_KEYS, TLS_DIRECTORY) if os.path.lexists(layout.root / name)]
+    occupied = [name for name in (*MASTER_KEY_FILES, TLS_DIRECTORY) if os.path.lexists(layout.root / name)]
     occupied += [node for node in cluster.names if layout.node_directory(node).is_symlink() or layout.has_content(node)]
     if occupied:
         raise invalid("dir", f"{layout.root} contains a file {occupied[0]}; move it away, or choose another directory")

@@ -18,7 +18,7 @@ import msgspec
 
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.local.durable_files import make_directory, replace_file
-from tenfold.cluster.local.layout import MASTER_KEYS
+from tenfold.cluster.local.layout import MASTER_KEY_FILES
 from tenfold.cluster.local.node_client import NodeClient
 from tenfold.cluster.ports import ChannelBroken
 from tenfold.cluster.remote.cluster_choice import choose_cluster
@@ -197,7 +197,8 @@ class Enrollment:
         make_directory(staging, 0o700)
         staged = staging / node_name(config.node)
         self._abandon_unstarted_cluster()
-        replace_file(self._host.root / MASTER_KEYS, reply.master_keys)
+        for name in MASTER_KEY_FILES:
+            replace_file(self._host.root / name, reply.master_keys)
         cluster_secrets = msgspec.json.decode(reply.secrets, type=Secrets)
         TrustFiles(staged).create(KeyPair(reply.ca_certificate, reply.ca_key), cluster_secrets)
         replace_file(staged / NODE_FILE, msgspec.json.encode(config))
@@ -219,7 +220,8 @@ class Enrollment:
         aside = self._host.root / ABANDONED / founding.cluster_id
         make_directory(aside.parent, 0o700)
         make_directory(aside, 0o700)
-        if (keys := self._host.root / MASTER_KEYS).exists():
-            replace_file(aside / MASTER_KEYS, keys.read_bytes())
+        for name in MASTER_KEY_FILES:
+            if (keys := self._host.root / name).exists():
+                replace_file(aside / name, keys.read_bytes())
         unstarted.rename(aside / unstarted.name)
         report(f"gave up the cluster {founding.cluster_id}, which never started; its files are in {aside}")

@@ -13,7 +13,7 @@ DATA = b"x" * 200_000
 
 async def test_stray_keys_are_adopted_and_a_backup_names_a_lost_one(tmp_path):
     directory, disk, backup = (tmp_path / name for name in ("cluster", "disk", "backup"))
-    keys = directory / "master-keys"
+    keys, twin = directory / "master-keys", directory / "master-keys.twin"
     async with (
         LocalCluster(nodes=1, shards=2, protocols=[], dir=directory) as cluster,
         Client.from_directory(directory, deadline_s=60) as client,
@@ -24,12 +24,19 @@ async def test_stray_keys_are_adopted_and_a_backup_names_a_lost_one(tmp_path):
         disk.mkdir()
         (directory / "n1").symlink_to((directory / "n1").rename(disk / "n1"))
         stray = keys.rename(disk / keys.name)  # where 0.8.0 wrote it
+        twin.unlink()
         await cluster.restart("n1")
         name, _ = stray.read_text().split()
         stray.unlink()
         assert await client.blob.get("vault", "old") == DATA
         await create_backup(cluster, backup, lambda *_: None)
         complete = backup.read_bytes()
+
+        await cluster.stop("n1")
+        twin.unlink()  # as before 0.13.0
+        await cluster.restart("n1")
+        assert twin.read_bytes() == keys.read_bytes(), "a start writes the twin, although no key is used"
+        twin.unlink()
 
         for lose in (lambda: keys.write_text(f"{name} {'00' * 32}\n"), keys.unlink):
             lose()

@@ -45,6 +45,7 @@ ROWS = {
     },
     "cluster.json": {"settings": r"cluster\.json"},
     "master-keys": {"master keys": "master-keys"},
+    "master-keys.twin": {"twin of the master keys": r"master-keys\.twin"},
     "ca.pem": {"certificate": r"tls/ca\.pem"},
     "ca.key": {"certificate's key": r"tls/ca\.key"},
 }
@@ -60,7 +61,7 @@ SPECIAL_ROWS = {
 NEVER_REWRITTEN = ("ca.pem", "ca.key", "objects", "cluster.json")
 """The rows that have no older version here. test_founding_record.py has an older cluster.json."""
 
-SINGLE_COPIES = ("cluster.json", "master-keys", "ca.pem", "ca.key")
+SINGLE_COPIES = ("cluster.json", "ca.pem", "ca.key")
 """The rows of files that no peer can replace. Until one is restored, errors that name it are allowed."""
 
 NOT_SWEPT = {

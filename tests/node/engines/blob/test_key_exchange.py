@@ -88,6 +88,7 @@ async def test_a_damaged_file_is_repaired_from_the_other_hosts_and_never_passed_
         file.merge(ring)
     intact = (tmp_path / "n2").read_bytes()
     for damaged in (b"3" + intact[1:], intact[:-9] + b"00000000\n", intact[:40], b""):
+        (tmp_path / "n2.twin").unlink()
         (tmp_path / "n2").write_bytes(damaged)
         os.utime(tmp_path / "n2", (0, 0))  # The clock may be too coarse to show the change.
         for node in ("n1", "n2"):
@@ -98,6 +99,7 @@ async def test_a_damaged_file_is_repaired_from_the_other_hosts_and_never_passed_
 async def test_a_damaged_key_without_a_checksum_neither_spreads_nor_encrypts(tmp_path):
     hosts = Hosts(tmp_path)
     (name,) = FIRST
+    (tmp_path / "n2.twin").unlink()
     (tmp_path / "n2").write_text(f"{name} {'01' * 32}")
     with pytest.raises(Unavailable, match="majority"):
         await hosts.exchanges["n2"].require_on_majority(name)
