@@ -73,8 +73,9 @@ class Table:
     """A CSV table with a header. Both the constructor and `rows` raise BadLine.
 
     `key` is a column that the table must have, or "" if none is required. `length_max` limits the length of a line and
-    of a row. `notify` is called with a message when a title or a repeated header is skipped, and when an unnamed
-    column is given a name. With `ignores_key_case`, the attribute `key` is the file's own spelling of that column.
+    of a row. `notify` is called with a message for each title row or repeated header that is skipped, and when
+    an unnamed column is given a name. With `ignores_key_case`, the attribute `key` is the file's own spelling of that
+    column.
     """
 
     def __init__(
@@ -110,11 +111,9 @@ class Table:
         self._names = header.fields[: header.width]
         self._header_field_count = len(header.fields)
         self._check_names(header.first_line, key)
-        if skipped:
-            title = self.delimiter.join(filter(None, skipped[0].fields))
-            notify(
-                f"line {header.first_line} is the header; skipped the title above it: {title[:SHOWN_TITLE_CHARS_MAX]!r}"
-            )
+        for row in skipped:
+            title = self.delimiter.join(filter(None, row.fields))[:SHOWN_TITLE_CHARS_MAX]
+            notify(f"line {header.first_line} is the header; skipped the title in line {row.first_line}: {title!r}")
 
     def _check_names(self, line: int, key: str) -> None:
         """Raise BadLine if the header lacks the key column or has a name twice."""

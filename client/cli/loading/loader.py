@@ -48,6 +48,7 @@ class Record(NamedTuple):
     key: bytes
     value: bytes
     end: int  # How many bytes of the file had been read by then, for progress reports.
+    ttl_ms: int | None = None
 
 
 class Source(Protocol):

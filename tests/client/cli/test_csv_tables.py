@@ -38,6 +38,17 @@ def test_whitespace_is_dropped_only_outside_quotes():
     ]
 
 
+def test_every_skipped_row_with_a_value_is_reported():
+    notes = []
+    text = b"Prices\n\nlamp,9\nid,price,zip\na,1,2\nid,price,zip\nb,3,4\n"
+    assert len(list(Table(io.BufferedReader(io.BytesIO(text)), "id", notify=notes.append).rows())) == 2
+    assert notes == [
+        "line 4 is the header; skipped the title in line 1: 'Prices'",
+        "line 4 is the header; skipped the title in line 3: 'lamp,9'",
+        "line 6 repeats the header; skipped it",
+    ]
+
+
 def test_an_open_quote_is_reported_without_reading_the_whole_file():
     content = io.BytesIO(b'x,y\n1,"open\n' + b"2,3\n" * 100_000)
     file = io.BufferedReader(content, 1024)

@@ -142,3 +142,13 @@ async def test_a_json_dump_can_be_loaded_again(client, source, capsysbinary, emp
     await Loader(partial(put_all, client.kv, 60.0), RecordFile(source.path, "", "jsonl", None), result).run()
     assert result.first_bad_line is None and result.acknowledged == len(items)
     assert {item.key: item.value async for item in client.kv.scan()} == items
+
+
+async def test_a_key_that_is_dumped_and_loaded_again_keeps_its_ttl(client, source, capsysbinary):
+    async with FakeCluster(shards=3).client() as other_client:
+        await other_client.kv.put("lasting", "x")
+        await other_client.kv.put("session", "x", ttl=60)
+        await commands.dump(other_client, Output(True))
+    source.path.write_bytes(capsysbinary.readouterr().out)
+    await Loader(partial(put_all, client.kv, 60.0), RecordFile(source.path, "", "jsonl", None), LoadResult()).run()
+    assert [item.ttl async for item in client.kv.scan()] == [None, pytest.approx(60, abs=1)]

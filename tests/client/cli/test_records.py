@@ -134,3 +134,13 @@ def test_a_table_is_read_as_one_with_a_key_and_gets_a_hint_without(tmp_path, cap
     assert choose_format(tmp_path / "Users.CSV.gz", "lines", "id") == "csv"
     assert choose_format(tmp_path / "users.csv", "lines", None) == "lines"
     assert capsys.readouterr().err.count("--key COLUMN") == 1
+
+
+@pytest.mark.parametrize("ttl", ["0", "-1", '"60"', "true", "NaN", "1e999"])
+def test_an_invalid_ttl_is_reported_with_its_line(tmp_path, ttl):
+    path = tmp_path / "file"
+    path.write_text("".join(f'{{"key": "k", "value": "v", "ttl": {ttl}}}\n' for ttl in ("null", 60, 0.001, ttl)))
+    records = RecordFile(path, "", "jsonl", None).records()
+    assert [next(records).ttl_ms for _ in range(3)] == [None, 60_000, 1]
+    with pytest.raises(BadLine, match="line 4: ttl: must be"):
+        next(records)

@@ -192,7 +192,7 @@ async def write_scan_as_json(items: Scan, *, keys_only: bool = False, is_dump: b
 
     If the scan fails, the document is left unfinished, so a reader cannot mistake it for the complete result.
 
-    `keys_only` leaves out the values. Except in a dump, each item has its "ttl", and the document has a "cursor", from
+    `keys_only` leaves out the values. A dump has a "ttl" only for the keys that expire, and lacks the "cursor" from
     which a later scan can resume.
     """
     write = sys.stdout.buffer.write
@@ -202,7 +202,7 @@ async def write_scan_as_json(items: Scan, *, keys_only: bool = False, is_dump: b
         document = {**bytes_field("key", item.key), "version": item.version}
         if not keys_only:
             document |= bytes_field("value", item.value)
-        if not is_dump:
+        if item.ttl is not None or not is_dump:
             document["ttl"] = item.ttl
         separator = b"\n" if is_empty else b",\n"
         write(separator + dumps(document, ensure_ascii=False).encode())
@@ -326,8 +326,8 @@ async def load(
 
     With `--format lines`, each line is stored under its line number, starting at PREFIX/000000000001. With `csv`, each
     row is stored as a JSON object under the value of its --key column. With `jsonl`, each line is stored under the
-    value of its --key field. Without --key, `jsonl` expects objects with the fields `key` and `value`, or the output of
-    `tenfold kv dump --json`, whose keys get no prefix by default.
+    value of its --key field. Without --key, `jsonl` expects objects with the fields `key`, `value` and optionally
+    `ttl` in seconds, or the output of `tenfold kv dump --json`, whose keys get no prefix by default.
 
     The file may be compressed with gzip. CSV and JSON may be UTF-8 or UTF-16. If records have the same key, the last
     one wins and a warning is printed. Loading stops at the first invalid record and keeps what was already stored.
@@ -367,9 +367,9 @@ async def dump(
 ) -> None:
     """Print all values in key order, one per line.
 
-    This reproduces a file that was loaded with `--format lines`. With --json, the output also has the keys and
-    versions, uses base64 for data that is not UTF-8, and can be loaded with `tenfold kv load --format jsonl`. TTLs are
-    not included.
+    This reproduces a file that was loaded with `--format lines`. With --json, the output also has the keys, their
+    versions and their TTLs, uses base64 for data that is not UTF-8, and can be loaded with
+    `tenfold kv load --format jsonl`.
     """
     from tenfold.client.cli.commands.kv.records import key_prefix
 

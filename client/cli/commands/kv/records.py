@@ -49,8 +49,8 @@ LINE_KEY = re.compile(rb"[0-9]{12}")
 FileFormat = Literal["lines", "jsonl", "csv"]
 FORMATS_BY_SUFFIX: Mapping[str, FileFormat] = {".csv": "csv", ".tsv": "csv", ".jsonl": "jsonl", ".ndjson": "jsonl"}
 
-Entries = Iterator[tuple[int, bytes, bytes]]
-"""The line number, the key without its prefix, and the value of each record."""
+Entries = Iterator[tuple[int, bytes, bytes, int | None]]
+"""The line number, the key without its prefix, the value and the TTL in milliseconds of each record."""
 
 
 class RecordFile(NamedTuple):
@@ -95,13 +95,13 @@ class RecordFile(NamedTuple):
         self.validate()
         prefix = key_prefix(self.prefix)
         with self.path.open("rb") as file:
-            for line_number, key_suffix, value in self._read_entries(file, limits):
+            for line_number, key_suffix, value, ttl_ms in self._read_entries(file, limits):
                 key = prefix + key_suffix
                 if not 1 <= len(key) <= limits.key_bytes_max:
                     raise BadLine(line_number, f"key: {len(key)} bytes, must be 1 to {limits.key_bytes_max}")
                 if len(value) > limits.value_bytes_max:
                     raise BadLine(line_number, f"value: {len(value)} bytes, must be 0 to {limits.value_bytes_max}")
-                yield Record(line_number, key, value, file.tell())  # The offset is for the progress bar.
+                yield Record(line_number, key, value, file.tell(), ttl_ms)  # The offset is for the progress bar.
 
     def _read_entries(self, file: BufferedReader, limits: Limits) -> Entries:
         """Read the file with the reader for its format and key option."""
@@ -154,7 +154,7 @@ async def _find_last_line(kv: Kv, prefix: bytes) -> int:
 
 async def put_all(kv: Kv, deadline_s: float, records: Sequence[Record]) -> Sequence[TenfoldError | None]:
     """Write the records as one batch. Return each record's error, or None if it was acknowledged."""
-    puts = [Put(record.key, record.value) for record in records]
+    puts = [Put(record.key, record.value, ttl_ms=record.ttl_ms) for record in records]
     try:
         await kv.batch(puts, deadline_s=deadline_s)
     except TenfoldError as error:
@@ -181,18 +181,19 @@ def _read_lines(file: BufferedReader, limits: Limits) -> Entries:
             value = line.removesuffix(b"\n")
             if len(value) > length_max:
                 raise BadLine(line_number, f"longer than {length_max} bytes, the limit for a value")
-            yield line_number, b"%012d" % line_number, value
+            yield line_number, b"%012d" % line_number, value, None
     except GZIP_ERRORS as error:
         raise BadLine(line_number + 1, f"the compressed file is damaged: {error}") from None
 
 
 def _read_key_value_objects(file: BufferedReader, limits: Limits) -> Entries:
-    """Read JSON Lines with the fields `key` and `value` (or `key_base64`, `value_base64`), or a dump."""
+    """Read JSON Lines with the fields `key` and `value` (or `key_base64`, `value_base64`) and `ttl`, or a dump."""
     record_bytes_max = limits.key_bytes_max + limits.value_bytes_max
     length_max = JSON_BYTES_PER_BYTE_MAX * record_bytes_max + JSON_LINE_OVERHEAD_BYTES
     for line_number, line in _strip_dump_framing(read_text_lines(file, length_max)):
         json_object = _parse_object(line_number, line)
-        yield line_number, _get_bytes(line_number, json_object, "key"), _get_bytes(line_number, json_object, "value")
+        key, value = _get_bytes(line_number, json_object, "key"), _get_bytes(line_number, json_object, "value")
+        yield line_number, key, value, _get_ttl_ms(line_number, json_object, limits)
 
 
 def _read_keyed_objects(file: BufferedReader, limits: Limits, key_field: str) -> Entries:
@@ -200,7 +201,7 @@ def _read_keyed_objects(file: BufferedReader, limits: Limits, key_field: str) ->
     for line_number, line in read_text_lines(file, limits.value_bytes_max):
         if line.strip():
             key = _get_text(line_number, _parse_object(line_number, line), key_field)
-            yield line_number, key.encode(), line.rstrip("\r\n").encode()
+            yield line_number, key.encode(), line.rstrip("\r\n").encode(), None
 
 
 def is_dump(path: Path) -> bool:
@@ -239,7 +240,7 @@ def _read_csv_rows(file: BufferedReader, limits: Limits, key_field: str) -> Entr
     for line_number, row in table.rows():
         if not row[key_field]:
             raise BadLine(line_number, f"the key column {key_field!r} is empty")
-        yield line_number, row[key_field].encode(), json.dumps(row, ensure_ascii=False).encode()
+        yield line_number, row[key_field].encode(), json.dumps(row, ensure_ascii=False).encode(), None
 
 
 def _parse_object(line_number: int, line: str) -> JsonObject:
@@ -267,6 +268,16 @@ def _get_text(line_number: int, json_object: JsonObject, field: str) -> str:
     except UnicodeEncodeError:  # JSON can express a lone surrogate, and UTF-8 cannot.
         raise BadLine(line_number, f"{field!r} is not valid text") from None
     return value
+
+
+def _get_ttl_ms(line_number: int, json_object: JsonObject, limits: Limits) -> int | None:
+    """Return the field `ttl`, which is in seconds, or None if it is missing or null. Raises BadLine."""
+    ttl = json_object.get("ttl")
+    if ttl is None:
+        return None
+    if isinstance(ttl, _JsonInteger | float) and 1 <= (ttl_ms := float(ttl) * 1000) <= limits.ttl_ms_max:
+        return round(ttl_ms)
+    raise BadLine(line_number, f"ttl: must be null, or 0.001 to {limits.ttl_ms_max // 1000} seconds")
 
 
 def _get_bytes(line_number: int, json_object: JsonObject, field: str) -> bytes:

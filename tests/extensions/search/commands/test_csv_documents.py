@@ -74,7 +74,7 @@ def test_a_skipped_title_and_an_unnamed_column_are_reported(write, capsys):
         {"column_1": "0", "id": "e1", "name": "Jazz"}
     ]
     notes = capsys.readouterr().err
-    assert "skipped the title above it: 'Events'" in notes and "called it column_1" in notes
+    assert "skipped the title in line 1: 'Events'" in notes and "called it column_1" in notes
 
 
 @pytest.mark.parametrize(
