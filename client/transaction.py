@@ -14,17 +14,18 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
 from tenfold.client.core.arguments import as_bytes, as_int, as_text
+from tenfold.client.core.request import raise_if_error
 from tenfold.client.core.sync_wrapper import Loop, SyncWrapper, blocking
 from tenfold.client.queue import Message, Queue, ack_op, delete_key_op, write_key_op
 from tenfold.client.queue.arguments import PRIORITY_MAX, message_body, optional_ms
 from tenfold.client.queue.sender import OutgoingMessage
 from tenfold.client.txn.requests import SHARD_OF_KEY
 from tenfold.cluster import extensions
-from tenfold.cluster.errors import TenfoldError, invalid
+from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.formats.message_attributes import AttributeValue, encode_attributes
 from tenfold.proto.gen.items_pb2 import ItemOp
 from tenfold.proto.gen.queue_pb2 import QueueOpResult
-from tenfold.proto.gen.txn_pb2 import TxnOp
+from tenfold.proto.gen.txn_pb2 import Txn, TxnOp, TxnResult
 
 if TYPE_CHECKING:
     from tenfold.client.facades import Items, SyncTable, Table
@@ -69,8 +70,8 @@ class Transaction:
     has seen one of its changes, its later reads see all the others, and the transaction overwrites none of its writes.
 
     If the commit raises UnknownOutcome, it may or may not have been applied. To retry safely, pass an idempotency
-    `token` to `Client.transaction`. Repeating the same transaction with the same token within 15 minutes applies it
-    only once.
+    `token` to `Client.transaction`. For 15 minutes from its first use, a token commits only once. A repetition with
+    other keys then raises InvalidArgument.
     """
 
     def __init__(
@@ -191,7 +192,8 @@ class Transaction:
         self._ended = True
         buffered_ops = [*self._version_checks.values(), *self._writes]
         if kind is None and buffered_ops:
-            results = await self._commit(buffered_ops)
+            with self._transactions.context.within(self._deadline_s):
+                results = await self._commit(buffered_ops)
             self._deliver_outboxes(buffered_ops, results)
 
     async def _commit(self, buffered_ops: list[BufferedOp]) -> Sequence[bytes]:
@@ -203,8 +205,7 @@ class Transaction:
         defer_second_phase = all(op.layer == "items" for op in ops)
         transactions = self._transactions
         has_messages = bool(self._messages)
-        # A repetition must find its token, whichever partitions it chooses for the messages.
-        primary = max(transactions.shard_of(op.key) for op in ops) if self._token and has_messages else SHARD_OF_KEY
+        primary = await self._choose_primary(ops) if self._token else SHARD_OF_KEY
 
         async def run(routed_ops: Sequence[TxnOp]) -> Sequence[bytes]:
             return await transactions.run(
@@ -221,8 +222,7 @@ class Transaction:
                 return await run(ops)
             first_write = len(ops) - len(self._writes)  # The checks of versions come first.
             writes = [self._messages.get(position - first_write, op) for position, op in enumerate(ops)]
-            with transactions.context.within(self._deadline_s):
-                return await self._sender.commit(writes, run, self._deadline_s)
+            return await self._sender.commit(writes, run, self._deadline_s)
         except TenfoldError as error:
             rejection = error if self._items is None else self._items.explain_rejection(error)
             position = rejection.details.get("failed")  # the position of the rejected operation, if there is one
@@ -230,6 +230,25 @@ class Transaction:
                 raise rejection from None
             message = f"{buffered_ops[position].target}: {rejection.message}"
             raise TenfoldError(rejection.code, message, **rejection.details) from None
+
+    async def _choose_primary(self, ops: Sequence[TxnOp]) -> int:
+        """Return the shard that stores the token. It is the same for every use, whatever its keys and partitions.
+
+        The first use records its highest shard, as the fingerprint of an empty transaction in the token's own shard.
+        Committing in that shard itself would save this write, but would take locks out of order.
+        """
+        transactions = self._transactions
+        highest = max(transactions.shard_of(op.key) for op in ops)
+        if transactions.shards == 1:
+            return highest
+        record = Txn(token=sha256(b"primary\0" + self._token).digest(), fingerprint=b"%d" % highest)
+        deadline = transactions.deadline(self._deadline_s)
+        stored: TxnResult = raise_if_error(
+            await transactions.send(transactions.shard_of(record.token), record, deadline)
+        )
+        if stored.code:
+            raise TenfoldError(Code(stored.code), stored.message)
+        return int(stored.fingerprint)
 
     def _deliver_outboxes(self, buffered_ops: list[BufferedOp], results: Sequence[bytes]) -> None:
         """Start delivering the index updates and messages that the transaction left in its shards' outboxes."""
