@@ -30,6 +30,7 @@ from tenfold.extensions.s3.policies.conditions import CREATION_KEYS, HEADER_KEYS
 from tenfold.extensions.s3.protocols.s3 import acls
 from tenfold.extensions.s3.protocols.s3.call import Call
 from tenfold.extensions.s3.protocols.s3.errors import LONG_QUOTED_VALUE_MAX, S3Error
+from tenfold.extensions.s3.protocols.s3.stored_settings import is_requester_pays
 from tenfold.proto.gen.blob_pb2 import BlobAcl, BlobObject, BlobSettings
 
 OPEN_TO_USERS_OF_A_BUCKET = frozenset(("HeadBucket", "GetBucketLocation"))
@@ -161,6 +162,8 @@ async def _decide(call: Call, need: RequiredAction, settings: BlobSettings, *, i
     `is_granted` says whether the sender's own rights cover the need. Returns the object if its ACL or tags were read,
     and otherwise None.
     """
+    if call.is_anonymous and is_requester_pays(settings):
+        raise S3Error("AccessDenied", "The request is not signed, and the bucket has Requester Pays turned on.")
     policy = parse_policy(settings.policy, need.bucket)
     reads_tags = bool(need.key) and policy.reads_object_tags
     stored = await _find_object(call, need) if reads_tags else None

@@ -1,4 +1,4 @@
-"""The S3 bucket settings that have no effect in Tenfold, such as `?website` and `?replication`.
+"""The S3 bucket settings that are stored as XML or refused, such as `?website` and `?replication`.
 
 Tools such as Terraform read them all. The XML of a harmless one is validated, stored and returned. One that promises a
 protection is refused, and always reads as off. In the paths of a schema, `*` marks an element that may repeat.
@@ -60,6 +60,11 @@ def _stored_setting(
         return stored_elements(document) if document else list(default)
 
     return Setting(schema, (field,), parse, render, missing=missing)
+
+
+def is_requester_pays(settings: BlobSettings) -> bool:
+    """Return whether a bucket has Requester Pays. Nobody is charged, but as on AWS it refuses anonymous requests."""
+    return bool(settings.request_payment) and ("Payer", "Requester") in stored_elements(settings.request_payment)
 
 
 async def _parse_logging(call: Call, root: Element) -> BlobSettings:

@@ -172,6 +172,14 @@ def test_a_policy_that_cannot_be_enforced_is_refused_by_name(world, s3, bucket, 
     assert error_of(s3.get_bucket_policy, Bucket=bucket) == "NoSuchBucketPolicy"
 
 
+def test_requester_pays_ends_anonymous_access(s3, anonymous, bucket):
+    """The S3 User Guide, "Using Requester Pays buckets": "anonymous access to that bucket is not allowed"."""
+    s3.put_object(Bucket=bucket, Key="k", ACL="public-read")
+    for payer, error in ("Requester", DENIED), ("BucketOwner", None):
+        s3.put_bucket_request_payment(Bucket=bucket, RequestPaymentConfiguration={"Payer": payer})
+        assert [error_of(client.get_object, Bucket=bucket, Key="k") for client in (anonymous, s3)] == [error, None]
+
+
 def test_each_flag_of_a_public_access_block(s3, anonymous, bucket):
     def block(flag):
         s3.put_public_access_block(Bucket=bucket, PublicAccessBlockConfiguration={flag: True})
