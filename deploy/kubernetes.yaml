@@ -94,15 +94,19 @@ spec:
             - |
               nodes=tenfold-nodes.$POD_NAMESPACE.svc
               # The first address of --join creates the cluster, unless its volume or another pod has one.
+              # After a recovery, that must be the survivor, or the empty pods could found a second cluster.
+              survivor=${RECOVERED_CLAIM:+${RECOVERED_CLAIM#data-}.$nodes:7400,}
               exec tenfold serve --dir /data/host --listen 0.0.0.0:7400 --advertise "$POD_NAME.$nodes:7400" \
                 --metrics-port 7490 --name "$POD_NAME" --rename-if-removed \
                 --alias "tenfold,tenfold.$POD_NAMESPACE.svc" --init --expect 3 \
-                --join "tenfold-0.$nodes:7400,tenfold-1.$nodes:7400,tenfold-2.$nodes:7400"
+                --join "${survivor}tenfold-0.$nodes:7400,tenfold-1.$nodes:7400,tenfold-2.$nodes:7400"
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: POD_NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            - name: RECOVERED_CLAIM
+              valueFrom: {configMapKeyRef: {name: tenfold-recovered, key: claim, optional: true}}
             - name: TENFOLD_TOKEN
               valueFrom: {secretKeyRef: {name: tenfold, key: token}}
           ports:

@@ -157,7 +157,7 @@ def test_the_first_pod_rejoins_instead_of_founding_a_cluster_when_its_volume_is_
 
     def start_pod(position, volume=""):
         variables = {"POD_NAME": pods[position], "POD_NAMESPACE": "shop", "TENFOLD_TOKEN": TOKEN}
-        assert variables.keys() == {variable["name"] for variable in container["env"]}
+        assert {*variables, "RECOVERED_CLAIM"} == {variable["name"] for variable in container["env"]}
         return deployment.start_container(position, container["command"], variables, volume)
 
     def passes(position, probe):

@@ -1,10 +1,13 @@
 """What `tenfold serve` refuses before it writes anything."""
 
+import subprocess
+
 import pytest
+import yaml
 
 from tenfold.cluster.security.token import Token
 from tenfold.node.serve.options import ServeOptions, read_token
-from tests.process.command import tenfold
+from tests.process.command import REPOSITORY, tenfold
 
 FULL_TOKEN = f"tenfold1-{'0' * 64}::tenfold:s3cret"
 
@@ -79,3 +82,19 @@ def test_of_hosts_with_one_command_line_only_the_first_may_create_the_cluster():
 
     assert may_create("a:1", "short")
     assert not may_create("b:1", "short") and not may_create("c:1", "short") and not may_create("a:1", FULL_TOKEN)
+
+
+@pytest.mark.parametrize(("claim", "creator"), [("", "tenfold-0"), ("data-tenfold-3", "tenfold-3")])
+def test_after_a_recovery_no_pod_but_the_survivor_may_create_a_cluster(claim, creator):
+    manifests = yaml.safe_load_all((REPOSITORY / "deploy/kubernetes.yaml").read_text())
+    stateful_set = next(manifest for manifest in manifests if manifest["kind"] == "StatefulSet")
+    (container,) = stateful_set["spec"]["template"]["spec"]["containers"]
+    script = container["command"][-1].replace("exec tenfold", "echo")
+
+    def may_create(pod):
+        variables = {"POD_NAME": pod, "POD_NAMESPACE": "shop", "RECOVERED_CLAIM": claim}
+        words = subprocess.check_output(["/bin/sh", "-c", script], env=variables, text=True).split()
+        advertise, join = (words[words.index(option) + 1] for option in ("--advertise", "--join"))
+        return ServeOptions("0.0.0.0:1", advertise, "--init" in words, join.split(","), Token.parse("short")).may_create
+
+    assert [pod for pod in ("tenfold-0", "tenfold-1", "tenfold-3") if may_create(pod)] == [creator]
