@@ -13,7 +13,10 @@ class RevocationWatch:
         self._remove_listener: Callable[[], object] | None = None
 
     def follow(self, credential: Credential | None) -> None:
-        """Replace the credential. Pass None for the cluster's owner, after a logout, and when the connection ends."""
+        """Replace the credential. Pass None after a logout, and when the connection ends.
+
+        For a login as the cluster's owner, pass `CredentialTable.cluster_secret`.
+        """
         if self._remove_listener is not None:
             self._remove_listener()
         self._remove_listener = None if credential is None else credential.add_listener(self._disconnect)

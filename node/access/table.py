@@ -7,7 +7,7 @@ The copy is loaded when a client first presents a name, so a cluster without cre
 engine then keeps it current (see node/engines/access/background.py).
 
 Invariant: when a credential is removed or changed, `revoke` is called on its old `Credential` object, which ends the
-connections that use it.
+connections that use it. A rotation of the cluster's secret does the same to `cluster_secret`.
 """
 
 import asyncio
@@ -40,6 +40,8 @@ class CredentialTable:
         """Called once after each update of the table that has revoked any credential."""
         self.in_use = asyncio.Event()
         """Set while the table has entries, which must then be kept current."""
+        self.cluster_secret = Credential(USER, "", ())
+        """Stands for the current secret of the owner, so that a connection can follow it. It grants nothing."""
         self._credentials: dict[str, Credential] = {}
         self._lock = asyncio.Lock()
         self._reads_begun = 0
@@ -104,6 +106,11 @@ class CredentialTable:
         if credential is None:
             raise TenfoldError(Code.UNAUTHENTICATED)
         return credential
+
+    def end_owner_logins(self) -> None:
+        """End the connections that have logged in with the cluster's secret. Call this once it has been rotated."""
+        rotated, self.cluster_secret = self.cluster_secret, Credential(USER, "", ())
+        rotated.revoke()
 
     async def refresh(self) -> None:
         """Load all changes that were made before this call. Concurrent calls share a read. Raises Unavailable."""

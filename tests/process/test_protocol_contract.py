@@ -13,7 +13,8 @@ import pytest
 from tenfold import SyncClient, SyncLocalCluster
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.faults.targets import PROTOCOL_NAMES, behaviours_of, operations_for
-from tenfold.cluster.protocols import CATALOGUES, Login
+from tenfold.cluster.protocols import CATALOGUES, USER, Login
+from tenfold.node.serve.rotation import rotate_local_secret
 from tests.process.endpoint_faults import SLOW_S, request_counts, seconds_for
 from tests.process.gates import open_gate
 from tests.process.protocol_drivers import DRIVERS
@@ -31,6 +32,12 @@ def cluster():
         yield cluster
         log = (cluster.layout.root / "n1/node.log").read_text()
     assert "cannot describe" not in log
+
+
+@pytest.fixture(scope="module")
+def rotating_cluster():
+    with SyncLocalCluster(nodes=1, shards=1) as cluster:
+        yield cluster
 
 
 @pytest.fixture(scope="module", params=SERVED)
@@ -113,6 +120,19 @@ def test_a_login_needs_its_secret_and_its_right_and_ends_when_revoked(cluster, p
             owner.access.revoke(word)
             assert error_of(writer.write, word)
     assert not reader.has(word)
+
+
+def test_a_login_of_the_owner_ends_when_the_secret_is_rotated(rotating_cluster, protocol, word):
+    if protocol in ("edge", "postgres"):  # One needs no login, and the other's sessions outlast their password.
+        return
+    # The owner's own variables leave out the logins that the cluster's operating-system user does not need.
+    named = environment_for(rotating_cluster, Login(word, rotating_cluster.layout.read().protocols.secret))
+    environment = {name: value.replace(word, USER) for name, value in named.items()}
+    with DRIVERS[protocol](rotating_cluster, environment) as writer:
+        writer.create()
+        writer.write("allowed")
+        asyncio.run(rotate_local_secret(rotating_cluster.layout))
+        assert error_of(writer.write, word)
 
 
 # -- rules and counting ------------------------------------------------------------------------------------------------

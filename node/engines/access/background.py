@@ -53,6 +53,7 @@ class AccessTasks(BackgroundTasks):
         security = host.security
         security.named_credentials = CredentialChecker(self._table)
         self._table.on_revoked = security.recheck_streams
+        security.on_secret_changed.append(self._table.end_owner_logins)
         if security.certificate is not None and not security.is_local_cluster:
             self._ca_hash = hash_certificate(security.certificate.authority.certificate)
         await poll_credentials(self._table)

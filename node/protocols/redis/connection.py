@@ -209,7 +209,7 @@ class Connection:
         The owner's user names, which include `default`, need the cluster's secret. Any other user must be a credential
         that this node has already loaded, and needs that credential's secret.
 
-        Revoking the credential closes the connection. A cluster without a secret accepts any login and ignores it.
+        Replacing the secret closes the connection. A cluster without a secret accepts any login and ignores it.
         """
         owner_secret = self.engine.env.host.settings.secret
         if not owner_secret:
@@ -221,6 +221,7 @@ class Connection:
         if not is_known_user or not secrets_match(expected, secret.decode("latin-1")):
             raise wrong_password()
         self.log_in_as(credential)
+        self._revocation.follow(credential or self.hook.credentials.cluster_secret)
 
     def log_in_as(self, credential: Credential | None) -> None:
         """Give a client that has proved its identity the rights of `credential`, or with None those of the owner."""

@@ -24,6 +24,7 @@ from types import MappingProxyType
 from tenfold.cluster.errors import Unavailable
 from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.limits import MIB
+from tenfold.cluster.security.local_user import is_own_user
 from tenfold.node.engines.cache.commands.spec import NO_KEYS, Command, command
 from tenfold.node.engines.cache.commands.table import PUBLIC
 from tenfold.node.engines.cache.errors import RedisError, error, printable, unknown_command
@@ -424,9 +425,13 @@ class Dispatcher:
             return f"-{WRONG_NODE}\r\n".encode()
         if self._engine.links.peer_streams is not None or not hmac.compare_digest(secret, self._engine.env.secret):
             return b"-WRONGPASS\r\n"
+        transport = self._stream.transport
+        if secret and not is_own_user(*(transport.get_extra_info(end) or () for end in ("peername", "sockname"))):
+            # Nodes run as the cluster's user and keep their links through a rotation. Anybody else has only the secret.
+            self._hook.credentials.cluster_secret.add_listener(transport.abort)
         peer = PeerConnection(self._engine, self._stream.hand_over())
-        peer.connection_made(self._stream.transport)
+        peer.connection_made(transport)
         connection.clients.connections.pop(connection.id, None)
-        self._stream.transport.set_protocol(peer)
+        transport.set_protocol(peer)
         peer.data_received(b"")  # Handles what arrived together with the greeting.
         return None

@@ -298,5 +298,5 @@ class Connection(StreamConnection):
         except TenfoldError as error:
             raise CassandraError(ErrorCode.OVERLOADED, error.message) from None
         self._session.credential = credential
-        self.revocation.follow(credential)
+        self.revocation.follow(credential or self._server.service.hook.credentials.cluster_secret)
         self._phase = Phase.READY

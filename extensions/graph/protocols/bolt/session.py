@@ -172,7 +172,7 @@ class Session:
             if error.code is not Code.UNAUTHENTICATED:
                 raise GraphError(Status.UNAVAILABLE, error.message) from None
             raise GraphError(Status.UNAUTHORIZED, "wrong user name or password; see `tenfold env`") from None
-        self._revocation.follow(self._credential)
+        self._revocation.follow(self._credential or self._requests.hook.credentials.cluster_secret)
         self.state = State.READY
 
     # -- requests of a client that has logged in -----------------------------------------------------------------------

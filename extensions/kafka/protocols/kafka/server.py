@@ -333,12 +333,13 @@ class Connection(StreamConnection):
         self._is_authenticated = False  # A client that begins to log in gets only the rights of that login.
         response = asyncio.get_running_loop().create_future()
         response.set_result(await self._sasl.respond(frame))
+        # This must come before the wait for room in the queue, during which the secret may be replaced.
+        self.revocation.follow(self._sasl.credential or self._server.hook.credentials.cluster_secret)
         await self._responses.put(response)
         if self._sasl.has_failed:
             raise Disconnect
         self._is_authenticated = self._sasl.is_complete
         self._caller.credential = self._sasl.credential
-        self.revocation.follow(self._sasl.credential)
 
     async def _read_frame(self) -> bytes | None:
         """Return the next request without its length prefix, or None if that length is out of range.

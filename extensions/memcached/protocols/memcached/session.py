@@ -87,7 +87,7 @@ class Session:
             raise FatalError(server_error(failure.message)) from None
         self._is_admitted = True
         self._credential = credential
-        self._revocation.follow(credential)
+        self._revocation.follow(credential or self._hook.credentials.cluster_secret)
 
     def authorize(self, request: Request) -> None:
         """Raise MemcachedError unless the client may send a request, which is not a login.

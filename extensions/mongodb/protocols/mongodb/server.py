@@ -251,5 +251,5 @@ class Connection(StreamConnection):
             reply = await self._login.respond(command)
         except TenfoldError as error:
             raise errors.from_cluster_error(error, is_write=False, is_retryable=False) from None
-        self.revocation.follow(self._login.credential)
+        self.revocation.follow(self._login.credential or self._server.hook.credentials.cluster_secret)
         return reply

@@ -177,7 +177,7 @@ class Connection(StreamConnection):
             if self._was_renewed_by_handshake:
                 await self._service.sequencer.submit(ZkRequest(opcode=Op.CLOSE_SESSION, caller=self.caller), self)
             raise Dropped from None
-        self.revocation.follow(self._login.credential)
+        self.revocation.follow(self._login.revocable)
 
     # -- reading -------------------------------------------------------------------------------------------------------
 

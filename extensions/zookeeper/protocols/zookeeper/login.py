@@ -36,6 +36,11 @@ class Login:
         self._is_owner_without_login = is_own_user and bool(settings.secret)
         self.credential: Credential | None = None
 
+    @property
+    def revocable(self) -> Credential | None:
+        """The credential whose revocation must end the connection, or None if the client has needed no secret."""
+        return None if self._is_owner_without_login else self.credential or self._credentials.cluster_secret
+
     async def add(self, scheme: str, auth: str, caller: ZkCaller) -> None:
         """Add an identity to `caller`. Raises AuthFailed, or Unavailable if the credentials cannot be read."""
         if scheme == "ip":  # Every connection has this identity.

@@ -3,12 +3,14 @@
 import asyncio
 from unittest.mock import Mock
 
+import pytest
 from hiredis import Reader
 
 from tenfold.client.cache import pack
 from tenfold.node.engines.cache.reply import Context
 from tenfold.node.engines.cache.sharding.link import SET_CONTEXT
 from tenfold.node.engines.cache.wire import UNSENT_BYTES_MAX
+from tenfold.node.protocols.redis import dispatch
 from tenfold.node.replication.slices import OVERDRAFT_S
 from tests.node.protocols.redis.redis_world import World
 from tests.node.protocols.redis.streams import environment, stream_to
@@ -37,6 +39,21 @@ async def test_a_link_that_pauses_in_its_first_commands_runs_the_rest_in_their_o
         writer.close()
         assert (await in_link_db.get("count"), await in_db_0.get("count")) == (b"1", None)
         assert replies[1] == b":1\r\n"
+
+
+@pytest.mark.parametrize("is_own_user", [True, False])
+async def test_only_a_link_of_the_clusters_own_user_outlasts_a_rotation_of_the_secret(monkeypatch, is_own_user):
+    monkeypatch.setattr(dispatch, "is_own_user", lambda *_: is_own_user)
+    async with asyncio.timeout(TIMEOUT_S), World(nodes=1) as world:
+        recipient = world.nodes["n1"].config.node_address.recipient.encode()
+        reader, writer = await asyncio.open_connection("127.0.0.1", world.port("n1"))
+        writer.write(pack([b"PEER", world.secret.encode(), recipient]) + pack([b"GET", b"key"]))
+        assert await reader.read(UNSENT_BYTES_MAX)
+        world.nodes["n1"].access.end_owner_logins()
+        writer.write(pack([b"GET", b"key"]))
+        (answer,) = await asyncio.gather(reader.read(UNSENT_BYTES_MAX), return_exceptions=True)
+        writer.close()
+        assert (isinstance(answer, bytes) and answer != b"") == is_own_user
 
 
 async def test_input_that_arrives_while_the_greeting_waits_for_its_turn_is_handed_over():

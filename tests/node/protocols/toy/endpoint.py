@@ -67,7 +67,7 @@ class Connection(StreamConnection):
             credential = await self._counters.hook.credentials.log_in(user, secret, self._settings.secret)
         except TenfoldError:
             return
-        self.revocation.follow(credential)
+        self.revocation.follow(credential or self._counters.hook.credentials.cluster_secret)
         while True:
             call = Call(*await self._read_words(), credential)
             try:
