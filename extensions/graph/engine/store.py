@@ -13,8 +13,9 @@ import apsw
 
 from tenfold.cluster.errors import invalid
 from tenfold.extensions.graph.engine import limits
-from tenfold.extensions.graph.engine.entities import KIND_MASK, EntityKind
+from tenfold.extensions.graph.engine.entities import DELETED, KIND_MASK, EntityKind, entity_key
 from tenfold.node.engines.database.base import BaseStore, CallContext, integer_array
+from tenfold.node.engines.database.id_time import counter_floor
 from tenfold.proto.gen.graph_pb2 import GraphAnswer, GraphOp, GraphQuery, GraphResult
 
 PAGE_ENTITIES_MAX = 5000
@@ -124,10 +125,16 @@ class Store(BaseStore[GraphOp, GraphQuery]):
 
         The page starts at the beginning if the query has another epoch. Its `reached_version` is the version to
         continue from, and equals `version` on the last page.
+
+        A copy numbers new entities from the highest id that it has seen, deleted or not. In a restored shard, the first
+        page therefore begins with two tombstones whose id is above all that an earlier cluster can have issued.
         """
         header = self._header(call.key)
         answer = GraphAnswer(epoch=header.epoch, version=header.version, pruned_version=header.pruned_version)
         answer.reached_version = query.version if query.epoch == header.epoch else 0
+        if answer.reached_version == 0 and (floor := counter_floor(self._sql)):
+            for kind in EntityKind.NODE, EntityKind.RELATIONSHIP:
+                answer.entities.add(key=entity_key(kind, floor), data=DELETED)
         newer = "SELECT key, version, data FROM graph_entity WHERE epoch=? AND version>? ORDER BY version"
         remaining_bytes = PAGE_BYTES
         for key, version, data in self._sql(newer, (header.epoch, answer.reached_version)):

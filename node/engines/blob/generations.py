@@ -1,10 +1,13 @@
 """Generations and their preconditions, as Google Cloud Storage defines them.
 
 A *generation* identifies one write of a key, whichever client has made it. Unlike an ETag, it changes even if the same
-data is written again. The *metageneration* starts at 1, and counts the changes of that write's description.
+data is written again. The *metageneration* starts at 1, and counts the changes of that write's description. It
+jumps with the first change after a restore, because the lost changes have used the next numbers.
 """
 
 from tenfold.node.engines.blob.references import s3_error
+from tenfold.node.engines.database.database import Execute
+from tenfold.node.engines.database.id_time import counter_floor
 from tenfold.proto.gen.blob_pb2 import BlobConditions, BlobObject
 
 FIRST_GENERATION = 1 << 52
@@ -20,6 +23,13 @@ def generation_of(stored: BlobObject | None) -> int:
 
 def metageneration_of(stored: BlobObject | None) -> int:
     return 0 if stored is None else stored.updates + 1
+
+
+def advance_metageneration(sql: Execute, stored: BlobObject) -> None:
+    """Give a version the metageneration of its next change. One that was written since the last restore has no jump."""
+    floor = counter_floor(sql)
+    is_restored = generation_of(stored) < FIRST_GENERATION + floor
+    stored.updates = max(stored.updates, floor if is_restored else 0) + 1
 
 
 def check_conditions(conditions: BlobConditions, stored: BlobObject | None) -> None:

@@ -4,7 +4,8 @@ A restore or a recovery rewinds shard time. Ids that followed it would repeat, a
 then delete a newer message. Shard time cannot jump ahead instead, because all data with a TTL would expire.
 
 Id time is therefore shard time plus an offset. The offset is 0 in a new cluster, and each restore begins an *era* with
-a larger one. All eras are kept, so that the age of an older message still follows from its id.
+a larger one. All eras are kept, so that the age of an older message still follows from its id. Counters
+that do not follow time, such as the ids in a graph, continue above the `counter_floor` of the era.
 
 An era is a row of `sqlite_sequence`, SQLite's table of counters. Every release has that table, and a reset spares it.
 """
@@ -18,6 +19,8 @@ ERA_PREFIX = "id time after "
 SELECT_ERAS = f"SELECT name, seq FROM sqlite_sequence WHERE name GLOB '{ERA_PREFIX}*' ORDER BY seq DESC"
 JUMP_WITHOUT_CLOCK_MS = 30 * 86_400_000
 """How far id time jumps if the restoring host's clock is behind the data, and thus says nothing about its age."""
+NUMBERS_PER_MS = 1000
+"""More numbers than a counter can issue in a millisecond."""
 
 
 class Era(NamedTuple):
@@ -33,6 +36,14 @@ def _read_eras(sql: Execute) -> list[Era]:
 def current_offset_ms(sql: Execute) -> int:
     """Return what new ids add to shard time. It never changes while a cluster runs."""
     return max((era.offset_ms for era in _read_eras(sql)), default=0)
+
+
+def counter_floor(sql: Execute) -> int:
+    """Return a number above all that a counter has issued in any cluster before this era, or 0 if there was no restore.
+
+    This requires that the counter skips to the floor in each era, and then issues less than NUMBERS_PER_MS.
+    """
+    return max((era.restored_at_ms + era.offset_ms for era in _read_eras(sql)), default=0) * NUMBERS_PER_MS
 
 
 def to_id_time(sql: Execute, shard_ms: int) -> int:

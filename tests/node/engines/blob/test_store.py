@@ -15,7 +15,7 @@ from tenfold.chaos.selftest.services.blob import bugs
 from tenfold.client.blob.store import BlobStore
 from tenfold.cluster.formats.record_batches import murmur2, unpack
 from tenfold.node.engines.blob import references
-from tenfold.node.engines.blob.generations import generation_of
+from tenfold.node.engines.blob.generations import generation_of, metageneration_of
 from tenfold.node.engines.blob.multipart import PART_BYTES_MIN
 from tenfold.proto.gen.blob_pb2 import BlobAnswer, BlobObject, BlobOp, BlobPart, BlobQuery, BlobResult
 from tenfold.proto.gen.queue_pb2 import QueueOp
@@ -454,3 +454,24 @@ def test_no_version_id_or_generation_of_an_object_repeats_after_a_restore():
         bucket.put("key")
         versions.append(bucket.ask(BlobQuery.GET, key="key").object)
     assert len({stored.version for stored in versions}) == len({stored.generation for stored in versions}) == 5
+
+
+def change_description(bucket, key):
+    """Return the new metageneration."""
+    bucket.op(BlobOp.SET_DESCRIPTION, key=key, about={"tags": [{"name": "changed", "value": "yes"}]})
+    return metageneration_of(bucket.ask(BlobQuery.GET, key=key).object)
+
+
+def test_no_metageneration_of_an_object_repeats_after_a_restore():
+    bucket = Bucket()
+    bucket.put("old")
+    change_description(bucket, "old")
+    issued = []
+    for world in descendants(bucket.world):
+        bucket.world = world
+        assert metageneration_of(bucket.ask(BlobQuery.GET, key="old").object) == 2
+        issued += [change_description(bucket, "old"), change_description(bucket, "old")]
+        assert issued[-1] == issued[-2] + 1
+        bucket.put("new")
+        assert change_description(bucket, "new") == 2
+    assert len(set(issued)) == len(issued)
