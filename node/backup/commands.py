@@ -67,9 +67,8 @@ async def backup(
 ) -> None:
     """Back up the whole cluster while it runs.
 
-    The file has the data of every service as of one instant. Postgres is copied just afterwards. The file also holds
-    the cluster's secret and master keys, so only its owner can read it. If a shard or an object cannot be read, the
-    command names it and writes nothing.
+    The file has the data of every service as of one instant. It also holds the cluster's secret and master keys, so
+    only its owner can read it. If a shard or an object cannot be read, the command names it and writes nothing.
     """
     from tenfold.client.cli.cluster.status_view import format_size
     from tenfold.node.backup.create import create_backup

@@ -1,8 +1,8 @@
 """Copies a running cluster into a backup file: the shards, the chunk files, the master keys and Postgres.
 
-The shards are first *frozen*, which captures the state of all of them at one instant (see freeze.py). *Chunk files*
-hold the data of large objects, outside the shards. *Master keys* encrypt the data keys of encrypted objects. The
-*manifest* is the part of the backup that records the cluster's settings.
+The shards are *frozen*, which captures the state of all of them at one instant (see freeze.py). Postgres is
+copied as of the same instant. *Chunk files* hold the data of large objects, outside the shards. *Master keys* encrypt
+the data keys of encrypted objects. The *manifest* is the part of the backup that records the cluster's settings.
 
 A `LocalCluster` runs on this host, so its directory can be read directly. Any other cluster is reached only by RPC.
 """
@@ -28,6 +28,7 @@ from tenfold.cluster.remote.master_keys import exchange_with_majority
 from tenfold.cluster.topology import Topology
 from tenfold.node.backup import own_files
 from tenfold.node.backup.file_format import (
+    BackupWriter,
     Manifest,
     MasterKeysHeading,
     ReportProgress,
@@ -110,12 +111,13 @@ async def create_backup(
         with write_backup(path, manifest) as writer:
             progress = BackupProgress(writer, report)
             copy = FrozenCopy(writer, progress, scratch=path.parent)
-            master_keys, lost_objects = await _freeze_and_copy(cluster, copy, progress, allow_loss=allow_loss)
+            master_keys, lost_objects, has_postgres = await _freeze_and_copy(
+                cluster, writer, copy, progress, allow_loss=allow_loss
+            )
             writer.may_replace = not lost_objects
             if master_keys:
                 with writer.section(MasterKeysHeading()):
                     writer.write("".join(f"{line}\n" for line in format_ring(master_keys)).encode())
-            has_postgres = await own_files.copy_from_cluster(cluster, writer, progress.update)
             progress.advance()
     except FileExistsError:
         raise TenfoldError(
@@ -128,9 +130,12 @@ async def create_backup(
 
 
 async def _freeze_and_copy(
-    cluster: ClusterHandle, copy: FrozenCopy, progress: BackupProgress, *, allow_loss: bool
-) -> tuple[Ring, list[ObjectName]]:
-    """Run `copy` on the frozen cluster. Return the master keys, and the objects that cannot be restored."""
+    cluster: ClusterHandle, writer: BackupWriter, copy: FrozenCopy, progress: BackupProgress, *, allow_loss: bool
+) -> tuple[Ring, list[ObjectName], bool]:
+    """Copy Postgres, and run `copy` on the frozen cluster.
+
+    Return the master keys, the objects that cannot be restored, and whether the cluster has Postgres data.
+    """
     settings = cluster.settings
     async with AsyncExitStack() as stack:
 
@@ -147,11 +152,15 @@ async def _freeze_and_copy(
         def report_retry(problem: str) -> None:
             progress.update(f"trying again, because {problem}")
 
-        # A concurrent rotation may add or remove a key, so the keys are read both before and during the freeze.
-        keys_before = await _read_master_keys(cluster)
-        async with freeze(bytes.fromhex(settings.cluster_id), settings.shards, connect(), report_retry) as frozen:
+        async with own_files.copy_from_cluster(cluster, writer, progress.update) as note_instant:
+            # A concurrent rotation may add or remove a key, so the keys are read both before and during the freeze.
+            keys_before = await _read_master_keys(cluster)
+            frozen = await stack.enter_async_context(
+                freeze(bytes.fromhex(settings.cluster_id), settings.shards, connect(), report_retry, note_instant)
+            )
             master_keys = keys_before | await _read_master_keys(cluster)
-            return master_keys, await copy.run(frozen, connect_members, master_keys, allow_loss=allow_loss)
+        lost_objects = await copy.run(frozen, connect_members, master_keys, allow_loss=allow_loss)
+        return master_keys, lost_objects, note_instant is not None
 
 
 async def _read_master_keys(cluster: ClusterHandle) -> Ring:

@@ -104,7 +104,7 @@ class MasterKeysHeading(msgspec.Struct, tag="master-keys"):
 
 
 class PostgresHeading(msgspec.Struct, tag="postgres"):
-    """A tar archive of a Postgres data directory follows."""
+    """A Postgres data directory follows, as one or more concatenated tar archives."""
 
 
 Heading = ShardHeading | ChunkHeading | MasterKeysHeading | PostgresHeading

@@ -5,12 +5,13 @@ views, and serve clients again while the backup reads them.
 
 Every reachable node pauses its Raft ready loop, and none resumes before all have paused. A client sees a write only
 after its leader has applied it, and nothing is applied during the pause. The leaders' states therefore hold everything
-that anyone had seen at that instant, and nothing that depends on anything later.
+that anyone had seen at that instant, and nothing that depends on anything later. The same holds for the state that a
+service outside the shards has at any moment of the pause.
 """
 
 import asyncio
 import secrets
-from collections.abc import AsyncIterator, Callable, Collection, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import NamedTuple, cast
 
@@ -24,6 +25,9 @@ PAUSES_S = (0.5, 0.5, 1.0, 1.0, 2.0, 2.0, 4.0, 4.0)
 RETRY_DELAY_S = 1.0
 CALL_TIMEOUT_S = 2.0
 CALL_ERRORS = (ChannelBroken, TenfoldError, TimeoutError)
+
+DuringPause = Callable[[], Awaitable[None]]
+"""Runs while all nodes are paused, so it must be quick and cannot use the shards. It may raise one of CALL_ERRORS."""
 
 
 class FrozenShard(NamedTuple):
@@ -61,12 +65,13 @@ async def freeze(
     shard_count: int,
     channels: Mapping[str, Channel],
     on_retry: Callable[[str], None] = lambda problem: None,
+    during_pause: DuringPause | None = None,
 ) -> AsyncIterator[FrozenCluster]:
     """Freeze the data shards, numbered 1 to `shard_count`, and keep them readable until the block ends.
 
     `channels` has the connection to each node, by its name. There is one attempt for each entry of PAUSES_S, among the
-    nodes that respond at that time. `on_retry` receives the reason for each further attempt. Raises Unavailable if all
-    attempts fail.
+    nodes that respond at that time. `on_retry` receives the reason for each further attempt. The last call of
+    `during_pause` is in the attempt that succeeds. Raises Unavailable if all attempts fail.
     """
     problem = ""
     for attempt, pause_s in enumerate(PAUSES_S):
@@ -76,7 +81,7 @@ async def freeze(
         async with AsyncExitStack() as streams:
             try:
                 responsive = await _find_responsive(channels)
-                frozen = await _try_freeze(cluster_id, shard_count, responsive, pause_s, streams)
+                frozen = await _try_freeze(cluster_id, shard_count, responsive, pause_s, streams, during_pause)
             except CALL_ERRORS as error:
                 problem = str(error) or "a node did not respond in time"
                 continue
@@ -101,7 +106,12 @@ async def _find_responsive(channels: Mapping[str, Channel]) -> dict[str, Channel
 
 
 async def _try_freeze(
-    cluster_id: bytes, shard_count: int, channels: Mapping[str, Channel], pause_s: float, streams: AsyncExitStack
+    cluster_id: bytes,
+    shard_count: int,
+    channels: Mapping[str, Channel],
+    pause_s: float,
+    streams: AsyncExitStack,
+    during_pause: DuringPause | None,
 ) -> FrozenCluster:
     """Pause, freeze and resume all nodes once. A node keeps its frozen state until `streams` is closed.
 
@@ -133,6 +143,8 @@ async def _try_freeze(
         if isinstance(outcome, BaseException):
             raise outcome
         replies[node] = outcome
+    if during_pause is not None:
+        await during_pause()
     # The pauses overlapped if each node is still paused now that the last one has paused.
     were_still_paused = await asyncio.gather(*map(resume, channels.values()))
     if not all(were_still_paused):

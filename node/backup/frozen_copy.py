@@ -35,7 +35,7 @@ ConnectMembers = Callable[[], Awaitable[Mapping[str, Channel]]]
 
 
 class BackupProgress:
-    """Reports progress in steps: one for each shard, one for each chunk file, and a last one for Postgres."""
+    """Reports progress in steps: one for each shard, one for each chunk file, and one for the rest."""
 
     def __init__(self, writer: BackupWriter, report: ReportProgress) -> None:
         self.total = 1

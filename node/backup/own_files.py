@@ -5,7 +5,8 @@ section's tag as its name writes and reads it. That engine is an extension. If i
 refuses a cluster or a file that has its data, because the result would lack that data.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager
 from pathlib import Path
 from types import ModuleType
 
@@ -16,6 +17,7 @@ from tenfold.cluster.extensions import Part
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.ring.ring import shard_of
 from tenfold.node.backup.file_format import BackupWriter
+from tenfold.node.backup.freeze import DuringPause
 from tenfold.node.engines.reset.orphans import OWN_FILES_ENGINE, has_own_files
 from tenfold.node.replication.state_machine.interface import Stamp
 from tenfold.node.storage.view import ShardState
@@ -35,13 +37,22 @@ def require_engine(holder: str = "the backup") -> ModuleType:
     return engine
 
 
-async def copy_from_cluster(cluster: ClusterHandle, writer: BackupWriter, on_progress: Callable[[str], None]) -> bool:
-    """Add the section of a running cluster and return True, or return False if the service has never been used."""
-    if _find_engine() is None:
-        async with create_client(cluster) as client:
-            if await client.kv.get_many([STATE_KEY]) == [None]:
-                return False
-    return bool(await require_engine("the cluster").copy_from_primary(cluster, writer, on_progress))
+@asynccontextmanager
+async def copy_from_cluster(
+    cluster: ClusterHandle, writer: BackupWriter, on_progress: Callable[[str], None]
+) -> AsyncIterator[DuringPause | None]:
+    """Add the section of a running cluster, as of the freeze that the block takes with the yielded function.
+
+    The block must not write to the backup. This yields None, and adds nothing, if the service has never been used.
+    """
+    if engine := _find_engine():
+        async with engine.copy_from_primary(cluster, writer, on_progress) as note_instant:
+            yield note_instant
+        return
+    yield None
+    async with create_client(cluster) as client:
+        if await client.kv.get_many([STATE_KEY]) != [None]:
+            raise missing_extension("the cluster", OWN_FILES_ENGINE)
 
 
 def has_data(node_directory: Path) -> bool:

@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from tenfold.proto.gen import meta_pb2 as tenfold_dot_proto_dot_gen_dot_meta__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1ftenfold/proto/gen/cluster.proto\x12\ntenfold.v1\x1a\x1ctenfold/proto/gen/meta.proto\"\x11\n\x0f\x44\x65scribeRequest\"~\n\rNodeEndpoints\x12;\n\taddresses\x18\x01 \x03(\x0b\x32(.tenfold.v1.NodeEndpoints.AddressesEntry\x1a\x30\n\x0e\x41\x64\x64ressesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x81\x05\n\rDescribeReply\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\x12\n\nhost_names\x18\x02 \x03(\t\x12!\n\x03map\x18\x03 \x01(\x0b\x32\x14.tenfold.v1.ShardMap\x12\x10\n\x08services\x18\x04 \x03(\t\x12\x16\n\x0erequires_login\x18\x05 \x01(\x08\x12\x0e\n\x06secret\x18\x06 \x01(\t\x12;\n\tendpoints\x18\x07 \x03(\x0b\x32(.tenfold.v1.DescribeReply.EndpointsEntry\x12?\n\x0bunavailable\x18\x08 \x03(\x0b\x32*.tenfold.v1.DescribeReply.UnavailableEntry\x12\x16\n\x0eused_protocols\x18\t \x03(\t\x12\x13\n\x0bmetrics_url\x18\n \x01(\t\x12\x16\n\x0erepair_after_s\x18\x0b \x01(\x01\x12\x14\n\x0chas_majority\x18\x0c \x01(\x08\x12\x15\n\rsql_superuser\x18\r \x01(\x08\x12H\n\x10shared_addresses\x18\x0e \x03(\x0b\x32..tenfold.v1.DescribeReply.SharedAddressesEntry\x1aK\n\x0e\x45ndpointsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12(\n\x05value\x18\x02 \x01(\x0b\x32\x19.tenfold.v1.NodeEndpoints:\x02\x38\x01\x1a\x32\n\x10UnavailableEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a\x36\n\x14SharedAddressesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"c\n\x07KeyRing\x12+\n\x04keys\x18\x01 \x03(\x0b\x32\x1d.tenfold.v1.KeyRing.KeysEntry\x1a+\n\tKeysEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\"\x13\n\x11\x42\x61seBackupRequest\"-\n\x0f\x42\x61seBackupPiece\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x12\x0c\n\x04last\x18\x02 \x01(\x08\x32M\n\x07\x43luster\x12\x42\n\x08\x44\x65scribe\x12\x1b.tenfold.v1.DescribeRequest\x1a\x19.tenfold.v1.DescribeReply2B\n\nMasterKeys\x12\x34\n\x08\x45xchange\x12\x13.tenfold.v1.KeyRing\x1a\x13.tenfold.v1.KeyRing2V\n\x0ePostgresBackup\x12\x44\n\x04Read\x12\x1d.tenfold.v1.BaseBackupRequest\x1a\x1b.tenfold.v1.BaseBackupPiece0\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1ftenfold/proto/gen/cluster.proto\x12\ntenfold.v1\x1a\x1ctenfold/proto/gen/meta.proto\"\x11\n\x0f\x44\x65scribeRequest\"~\n\rNodeEndpoints\x12;\n\taddresses\x18\x01 \x03(\x0b\x32(.tenfold.v1.NodeEndpoints.AddressesEntry\x1a\x30\n\x0e\x41\x64\x64ressesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x81\x05\n\rDescribeReply\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\x12\n\nhost_names\x18\x02 \x03(\t\x12!\n\x03map\x18\x03 \x01(\x0b\x32\x14.tenfold.v1.ShardMap\x12\x10\n\x08services\x18\x04 \x03(\t\x12\x16\n\x0erequires_login\x18\x05 \x01(\x08\x12\x0e\n\x06secret\x18\x06 \x01(\t\x12;\n\tendpoints\x18\x07 \x03(\x0b\x32(.tenfold.v1.DescribeReply.EndpointsEntry\x12?\n\x0bunavailable\x18\x08 \x03(\x0b\x32*.tenfold.v1.DescribeReply.UnavailableEntry\x12\x16\n\x0eused_protocols\x18\t \x03(\t\x12\x13\n\x0bmetrics_url\x18\n \x01(\t\x12\x16\n\x0erepair_after_s\x18\x0b \x01(\x01\x12\x14\n\x0chas_majority\x18\x0c \x01(\x08\x12\x15\n\rsql_superuser\x18\r \x01(\x08\x12H\n\x10shared_addresses\x18\x0e \x03(\x0b\x32..tenfold.v1.DescribeReply.SharedAddressesEntry\x1aK\n\x0e\x45ndpointsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12(\n\x05value\x18\x02 \x01(\x0b\x32\x19.tenfold.v1.NodeEndpoints:\x02\x38\x01\x1a\x32\n\x10UnavailableEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a\x36\n\x14SharedAddressesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"c\n\x07KeyRing\x12+\n\x04keys\x18\x01 \x03(\x0b\x32\x1d.tenfold.v1.KeyRing.KeysEntry\x1a+\n\tKeysEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\"!\n\x11\x42\x61seBackupRequest\x12\x0c\n\x04slot\x18\x01 \x01(\t\"\x14\n\x12WalPositionRequest\"\x1a\n\x0bWalPosition\x12\x0b\n\x03lsn\x18\x01 \x01(\x04\"/\n\x0eReadWalRequest\x12\x0c\n\x04slot\x18\x01 \x01(\t\x12\x0f\n\x07\x65nd_lsn\x18\x02 \x01(\x04\"-\n\x0f\x42\x61seBackupPiece\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x12\x0c\n\x04last\x18\x02 \x01(\x08\x32M\n\x07\x43luster\x12\x42\n\x08\x44\x65scribe\x12\x1b.tenfold.v1.DescribeRequest\x1a\x19.tenfold.v1.DescribeReply2B\n\nMasterKeys\x12\x34\n\x08\x45xchange\x12\x13.tenfold.v1.KeyRing\x1a\x13.tenfold.v1.KeyRing2\xe5\x01\n\x0ePostgresBackup\x12\x44\n\x04Read\x12\x1d.tenfold.v1.BaseBackupRequest\x1a\x1b.tenfold.v1.BaseBackupPiece0\x01\x12G\n\x0cReadPosition\x12\x1e.tenfold.v1.WalPositionRequest\x1a\x17.tenfold.v1.WalPosition\x12\x44\n\x07ReadWal\x12\x1a.tenfold.v1.ReadWalRequest\x1a\x1b.tenfold.v1.BaseBackupPiece0\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -61,13 +61,19 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_KEYRING_KEYSENTRY']._serialized_start=924
   _globals['_KEYRING_KEYSENTRY']._serialized_end=967
   _globals['_BASEBACKUPREQUEST']._serialized_start=969
-  _globals['_BASEBACKUPREQUEST']._serialized_end=988
-  _globals['_BASEBACKUPPIECE']._serialized_start=990
-  _globals['_BASEBACKUPPIECE']._serialized_end=1035
-  _globals['_CLUSTER']._serialized_start=1037
-  _globals['_CLUSTER']._serialized_end=1114
-  _globals['_MASTERKEYS']._serialized_start=1116
-  _globals['_MASTERKEYS']._serialized_end=1182
-  _globals['_POSTGRESBACKUP']._serialized_start=1184
-  _globals['_POSTGRESBACKUP']._serialized_end=1270
+  _globals['_BASEBACKUPREQUEST']._serialized_end=1002
+  _globals['_WALPOSITIONREQUEST']._serialized_start=1004
+  _globals['_WALPOSITIONREQUEST']._serialized_end=1024
+  _globals['_WALPOSITION']._serialized_start=1026
+  _globals['_WALPOSITION']._serialized_end=1052
+  _globals['_READWALREQUEST']._serialized_start=1054
+  _globals['_READWALREQUEST']._serialized_end=1101
+  _globals['_BASEBACKUPPIECE']._serialized_start=1103
+  _globals['_BASEBACKUPPIECE']._serialized_end=1148
+  _globals['_CLUSTER']._serialized_start=1150
+  _globals['_CLUSTER']._serialized_end=1227
+  _globals['_MASTERKEYS']._serialized_start=1229
+  _globals['_MASTERKEYS']._serialized_end=1295
+  _globals['_POSTGRESBACKUP']._serialized_start=1298
+  _globals['_POSTGRESBACKUP']._serialized_end=1527
 # @@protoc_insertion_point(module_scope)

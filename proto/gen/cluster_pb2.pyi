@@ -268,6 +268,26 @@ Global___KeyRing: _TypeAlias = KeyRing  # noqa: Y015
 class BaseBackupRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    SLOT_FIELD_NUMBER: _builtins.int
+    slot: _builtins.str
+    """chosen by the caller: the name of the replication slot that retains the WAL"""
+    def __init__(
+        self,
+        *,
+        slot: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["slot", b"slot"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BaseBackupRequest: _TypeAlias = BaseBackupRequest  # noqa: Y015
+
+@_typing.final
+class WalPositionRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
     def __init__(
         self,
     ) -> None: ...
@@ -277,7 +297,48 @@ class BaseBackupRequest(_message.Message):
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___BaseBackupRequest: _TypeAlias = BaseBackupRequest  # noqa: Y015
+Global___WalPositionRequest: _TypeAlias = WalPositionRequest  # noqa: Y015
+
+@_typing.final
+class WalPosition(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LSN_FIELD_NUMBER: _builtins.int
+    lsn: _builtins.int
+    def __init__(
+        self,
+        *,
+        lsn: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["lsn", b"lsn"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WalPosition: _TypeAlias = WalPosition  # noqa: Y015
+
+@_typing.final
+class ReadWalRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SLOT_FIELD_NUMBER: _builtins.int
+    END_LSN_FIELD_NUMBER: _builtins.int
+    slot: _builtins.str
+    end_lsn: _builtins.int
+    def __init__(
+        self,
+        *,
+        slot: _builtins.str = ...,
+        end_lsn: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_lsn", b"end_lsn", "slot", b"slot"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReadWalRequest: _TypeAlias = ReadWalRequest  # noqa: Y015
 
 @_typing.final
 class BaseBackupPiece(_message.Message):

@@ -12,6 +12,7 @@ import pytest
 import redis
 
 from tenfold import Client, LocalCluster
+from tenfold.cluster.local.launcher import poll_until
 from tenfold.cluster.ring.ring import shard_of
 from tenfold.extensions.postgres.engine.programs import find
 from tests.process.command import REPOSITORY, TENFOLD
@@ -108,12 +109,15 @@ async def transfer_forever(client, seed, completed):
         completed.set()
 
 
-async def advance_chain_forever(client, completed):
-    """Increment keys in different shards one after the other. At any instant, no key is ahead of an earlier one."""
-    while True:
-        for key in CHAIN:
-            await client.kv.increment(key)
-        completed.set()
+async def advance_chain_forever(cluster, client, completed):
+    """Increment keys in different shards and then a row. At any instant, no counter is ahead of an earlier one."""
+    async with await psycopg.AsyncConnection.connect(cluster.env()["DATABASE_URL"], autocommit=True) as connection:
+        await connection.execute("create table chain as select 0 as count")
+        while True:
+            for key in CHAIN:
+                await client.kv.increment(key)
+            await connection.execute("update chain set count = count + 1")
+            completed.set()
 
 
 async def issue_numbers(client):
@@ -132,12 +136,17 @@ async def test_a_backup_under_load_restores_onto_another_number_of_nodes(tmp_pat
             await fill_every_service(original, client, BUCKETS)
             transferred, chain_advanced = asyncio.Event(), asyncio.Event()
             load = [asyncio.create_task(transfer_forever(client, seed, transferred)) for seed in range(4)]
-            load.append(asyncio.create_task(advance_chain_forever(client, chain_advanced)))
+            load.append(asyncio.create_task(advance_chain_forever(original, client, chain_advanced)))
             await asyncio.wait_for(asyncio.gather(transferred.wait(), chain_advanced.wait()), DEADLINE_S)
             summary, _ = await run(original.layout.root, "backup", file)
             for task in load:
                 assert task.cancel(), task.exception()
             await asyncio.gather(*load, return_exceptions=True)
+
+            async def retains_no_wal():
+                return await sql(original, "select 1 from pg_replication_slots") == []
+
+            await poll_until(retains_no_wal, DEADLINE_S, "the backup has left its replication slot")
             await client.kv.put("greeting", "written after the backup")
             last_numbers = await issue_numbers(client)
         original_id = original.settings.cluster_id
@@ -159,6 +168,7 @@ async def test_a_backup_under_load_restores_onto_another_number_of_nodes(tmp_pat
             balances = [(await client.items.table("accounts").get(owner))["balance"] for owner in ACCOUNTS]
             assert sum(balances) == OPENING_BALANCE * len(ACCOUNTS) and set(balances) != {OPENING_BALANCE}
             counts = [int(entry.value) for entry in await client.kv.get_many(CHAIN)]
+            counts += (await sql(LocalCluster.at(restored_dir), "select count from chain"))[0]
             assert counts == sorted(counts, reverse=True) and counts[0] - counts[-1] <= 1
             new_numbers = await issue_numbers(client)
             assert all(new > last for new, last in zip(new_numbers, last_numbers, strict=True))

@@ -5,7 +5,8 @@ and voters, and stores its state and the primary's lease as two keys in a key-va
 so that the new nodes elect a primary.
 
 A *section* is one part of a backup file. A Postgres section holds a tar archive of a data directory. `tenfold backup`
-writes one, from the primary, and `tenfold recover` writes one for each surviving node that has Postgres data.
+writes one, from the primary, in which a second archive with the WAL follows (backup_wal.py). `tenfold recover` writes
+one for each surviving node that has Postgres data.
 
 The copy is physical, so it has all databases, roles and settings, and needs the same major version of Postgres.
 """
@@ -14,31 +15,33 @@ import asyncio
 import io
 import os
 import pwd
+import secrets
 import shutil
 import tarfile
 import time
-from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
-from contextlib import aclosing
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import aclosing, asynccontextmanager, contextmanager
 from pathlib import Path, PurePosixPath
 
 import msgspec
 
 from tenfold.client.clusters import create_client
+from tenfold.client.kv import Kv
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.limits import DEFAULT
-from tenfold.cluster.local.local_cluster import LocalCluster
-from tenfold.cluster.ports import ChannelBroken
-from tenfold.extensions.postgres.engine.base_backup import PIECE_BYTES, read_base_backup
+from tenfold.cluster.ports import Channel, ChannelBroken
+from tenfold.extensions.postgres.engine.base_backup import PIECE_BYTES
 from tenfold.extensions.postgres.engine.election import State
 from tenfold.extensions.postgres.engine.lease import LEASE_KEY, STATE_KEY
 from tenfold.extensions.postgres.engine.programs import DATA, FOLDER
 from tenfold.node.backup.file_format import BackupWriter, PostgresHeading
+from tenfold.node.backup.freeze import CALL_ERRORS, CALL_TIMEOUT_S, DuringPause
 from tenfold.node.backup.stalls import until_stalled
 from tenfold.node.engines.kv.machine import KvMachine
 from tenfold.node.replication.state_machine.interface import Stamp
 from tenfold.node.storage.view import ShardState
-from tenfold.proto.gen.cluster_pb2 import BaseBackupRequest
+from tenfold.proto.gen.cluster_pb2 import BaseBackupPiece, BaseBackupRequest, ReadWalRequest, WalPositionRequest
 from tenfold.proto.gen.kv_pb2 import KvCommand, KvGet, KvOp, KvQuery
 
 PRIMARY_TIMEOUT_S = 60.0
@@ -48,7 +51,7 @@ STALL_S = 120.0
 TERM_JUMP = 1000
 """How far the Postgres election term is raised in a restored cluster.
 
-The data may be from a later term than the stored election state, because the two are not copied at one instant.
+The data may be from a later term than the stored election state, as in a recovery, where each has its own source.
 """
 PROCESS_FILES = frozenset({"postmaster.pid", "postmaster.opts"})
 """Files that describe a running server and must not be copied."""
@@ -57,48 +60,49 @@ PROCESS_FILES = frozenset({"postmaster.pid", "postmaster.opts"})
 # -- into a backup -----------------------------------------------------------------------------------------------------
 
 
-async def copy_from_primary(cluster: ClusterHandle, writer: BackupWriter, on_progress: Callable[[str], None]) -> bool:
-    """Add a base backup of the running primary and return True, or return False if Postgres has never been used.
+@asynccontextmanager
+async def copy_from_primary(
+    cluster: ClusterHandle, writer: BackupWriter, on_progress: Callable[[str], None]
+) -> AsyncIterator[DuringPause | None]:
+    """Add a copy of the running primary, as of the instant at which the block last calls the yielded function.
 
-    `on_progress` receives the current step in words. Raises Unavailable if there is no primary or the copy fails.
+    The base backup is written before the block, and the WAL after it, so the block must not write. This yields None if
+    Postgres has never been used. `on_progress` receives the current step in words. Raises Unavailable if there is no
+    primary, if it changes, or if the copy fails.
     """
-    primary = await _wait_for_primary(cluster, on_progress)
-    if primary is None:
-        return False
-    if isinstance(cluster, LocalCluster):  # Read on this host, because the node's release may lack the RPC.
-        pieces = read_base_backup(cluster.layout.node_directory(primary))
-    else:
-        pieces = _fetch_base_backup(cluster, primary)
-    step = f"copying Postgres from {primary}"
-    on_progress(step)
-    try:
-        with writer.section(PostgresHeading()):
-            async with aclosing(pieces):
-                async for piece in until_stalled(pieces, STALL_S):
-                    writer.write(piece)
-                    on_progress(step)
-    except TimeoutError as error:
-        raise TenfoldError(Code.UNAVAILABLE, f"cannot back up Postgres from {primary}: {error}") from None
-    return True
+    async with create_client(cluster) as client:
+        primary = await _wait_for_primary(client.kv, on_progress)
+        if primary is None:
+            yield None
+            await _require_primary(client.kv, None)
+            return
+        channel = cluster.dial(cluster.node_addresses[primary])
+        copy = _PrimaryCopy(primary, channel, writer, on_progress)
+        try:
+            with writer.section(PostgresHeading()):
+                async with copy.base_backup():
+                    yield copy.note_instant
+                    await _require_primary(client.kv, primary)
+                    await copy.add_wal()
+        finally:
+            await channel.close()
 
 
-async def _wait_for_primary(cluster: ClusterHandle, on_progress: Callable[[str], None]) -> str | None:
+async def _wait_for_primary(kv: Kv, on_progress: Callable[[str], None]) -> str | None:
     """Return the node whose Postgres server accepts clients, or None if no server ever has.
 
     Raises Unavailable if no primary accepts clients and holds the lease within PRIMARY_TIMEOUT_S.
     """
     now = asyncio.get_running_loop().time
     deadline = now() + PRIMARY_TIMEOUT_S
-    async with create_client(cluster) as client:
-        while now() < deadline:
-            stored_state, lease = await client.kv.get_many([STATE_KEY, LEASE_KEY])
-            state = msgspec.json.decode(stored_state.value, type=State) if stored_state is not None else None
-            if state is None or not state.bootstrapped:
-                return None
-            if state.open and lease is not None and lease.value == state.lease_value:
-                return state.primary
-            on_progress("waiting for Postgres to have a primary")
-            await asyncio.sleep(PRIMARY_POLL_S)
+    while now() < deadline:
+        state, lease_value = await _read_election(kv)
+        if state is None:
+            return None
+        if state.open and lease_value == state.lease_value:
+            return state.primary
+        on_progress("waiting for Postgres to have a primary")
+        await asyncio.sleep(PRIMARY_POLL_S)
     raise TenfoldError(
         Code.UNAVAILABLE,
         f"the cluster has SQL databases, but Postgres has had no primary for {PRIMARY_TIMEOUT_S:g} s; "
@@ -106,20 +110,79 @@ async def _wait_for_primary(cluster: ClusterHandle, on_progress: Callable[[str],
     )
 
 
-async def _fetch_base_backup(cluster: ClusterHandle, primary: str) -> AsyncGenerator[bytes]:
-    """Yield a base backup that the primary's node takes on its own host. Raises Unavailable."""
-    channel = cluster.dial(cluster.node_addresses[primary])
-    problem = "the copy ended early"
-    try:
-        async for piece in channel.replies("PostgresBackup", "Read", BaseBackupRequest()):
-            if piece.last:
-                return
-            yield piece.data
-    except (ChannelBroken, TimeoutError) as failure:
-        problem = str(failure)
-    finally:
-        await channel.close()
-    raise TenfoldError(Code.UNAVAILABLE, f"cannot back up Postgres from {primary}: {problem}")
+async def _require_primary(kv: Kv, primary: str | None) -> None:
+    """Raise Unavailable if a node other than `primary` has been elected, whose commits the backup would lack.
+
+    A server restarts before it takes over from another, so the loss of its slot reveals a change back to `primary`.
+    """
+    state, _ = await _read_election(kv)
+    if state is not None and state.primary != primary:
+        raise TenfoldError(
+            Code.UNAVAILABLE, f"{state.primary} became the Postgres primary during the backup; repeat the backup"
+        )
+
+
+async def _read_election(kv: Kv) -> tuple[State | None, bytes | None]:
+    """Return the election's state, which is None until a primary has accepted clients, and the value of the lease."""
+    stored_state, lease = await kv.get_many([STATE_KEY, LEASE_KEY])
+    state = msgspec.json.decode(stored_state.value, type=State) if stored_state is not None else None
+    return state if state is not None and state.bootstrapped else None, lease.value if lease is not None else None
+
+
+class _PrimaryCopy:
+    """Copies the server of the node `primary` into the current section. The methods raise Unavailable."""
+
+    def __init__(
+        self, primary: str, channel: Channel, writer: BackupWriter, on_progress: Callable[[str], None]
+    ) -> None:
+        self._primary = primary
+        self._channel = channel
+        self._writer = writer
+        self._on_progress = on_progress
+        self._slot = f"tenfold_backup_{secrets.token_hex(8)}"
+        self._end_lsn: int | None = None
+
+    @asynccontextmanager
+    async def base_backup(self) -> AsyncIterator[None]:
+        """Write the base backup. The server retains its WAL until the block ends."""
+        request = BaseBackupRequest(slot=self._slot)
+        async with aclosing(self._channel.replies("PostgresBackup", "Read", request)) as pieces:
+            await self._write(pieces)
+            yield
+
+    async def note_instant(self) -> None:
+        """Make the copy end with what has been committed so far."""
+        request = WalPositionRequest()
+        with self._explaining_errors():
+            position = await self._channel.call("PostgresBackup", "ReadPosition", request, timeout_s=CALL_TIMEOUT_S)
+        self._end_lsn = position.lsn
+
+    async def add_wal(self) -> None:
+        """Write the WAL from the start of the base backup to the noted instant."""
+        assert self._end_lsn is not None, "the instant was noted"
+        request = ReadWalRequest(slot=self._slot, end_lsn=self._end_lsn)
+        async with aclosing(self._channel.replies("PostgresBackup", "ReadWal", request)) as pieces:
+            await self._write(pieces)
+
+    async def _write(self, pieces: AsyncIterator[BaseBackupPiece]) -> None:
+        """Write an archive, and leave its stream open."""
+        step = f"copying Postgres from {self._primary}"
+        self._on_progress(step)
+        with self._explaining_errors():
+            async for piece in until_stalled(pieces, STALL_S):
+                if piece.last:
+                    return
+                self._writer.write(piece.data)
+                self._on_progress(step)
+            raise ChannelBroken("the copy ended early")
+
+    @contextmanager
+    def _explaining_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except CALL_ERRORS as error:
+            problem = str(error) or "it did not respond in time"
+            raise TenfoldError(Code.UNAVAILABLE, f"cannot back up Postgres from {self._primary}: {problem}") from None
 
 
 class _SectionOutput(io.RawIOBase):
@@ -174,7 +237,8 @@ def unpack(pieces: Iterator[bytes], node_directory: Path) -> None:
     (node_directory / FOLDER).mkdir(0o700)
     data_directory = node_directory / DATA
     data_directory.mkdir(0o700)
-    with tarfile.open(mode="r|", fileobj=_SectionInput(pieces)) as archive:
+    # `ignore_zeros` continues after the end of the first archive.
+    with tarfile.open(mode="r|", fileobj=_SectionInput(pieces), ignore_zeros=True) as archive:
         for member in archive:
             name = PurePosixPath(member.name)
             if name.is_absolute() or ".." in name.parts or not (member.isfile() or member.isdir()):

@@ -17,7 +17,7 @@ OPTIONS = (
     f"--username={SUPERUSER}",
     "--pgdata=-",  # Writes the archive to standard output.
     "--format=tar",
-    "--wal-method=fetch",
+    "--wal-method=none",  # backup_wal.py reads it.
     "--checkpoint=fast",
     "--no-manifest",
 )
@@ -32,7 +32,7 @@ async def read_base_backup(node_directory: Path) -> AsyncGenerator[bytes]:
     try:
         installation = await asyncio.to_thread(programs.find, node_directory.parent)
     except LookupError as error:
-        raise TenfoldError(Code.UNAVAILABLE, f"cannot back up Postgres: {error}") from None
+        raise TenfoldError(Code.UNAVAILABLE, str(error)) from None
     with tempfile.TemporaryFile() as stderr_file:
         process = await asyncio.create_subprocess_exec(
             installation.folder / "pg_basebackup",
@@ -54,4 +54,4 @@ async def read_base_backup(node_directory: Path) -> AsyncGenerator[bytes]:
         if process.returncode != 0:
             stderr_file.seek(0)
             reason = " ".join(stderr_file.read().decode(errors="replace").split())
-            raise TenfoldError(Code.UNAVAILABLE, f"cannot back up Postgres: {reason}")
+            raise TenfoldError(Code.UNAVAILABLE, reason)

@@ -53,7 +53,13 @@ async def test_a_frozen_cluster_has_every_write_up_to_some_point_and_none_after_
         writer = asyncio.create_task(write_in_sequence(world, acknowledged))
         await world.until(lambda: len(acknowledged) >= 10, "writes are acknowledged")
         count_before = len(acknowledged)
-        async with freeze(CLUSTER_ID, SHARDS, channels) as frozen:
+        counts_in_pause = []
+
+        async def note_count():
+            await asyncio.sleep(0.1)  # Time for several writes, if the nodes were not paused.
+            counts_in_pause.append(len(acknowledged))
+
+        async with freeze(CLUSTER_ID, SHARDS, channels, during_pause=note_count) as frozen:
             count_after = len(acknowledged)
             await world.until(lambda: len(acknowledged) >= count_after + 10, "writes continue")
             content = b"".join([pairs for shard in frozen.shards async for pairs in frozen.read_shard(shard)])
@@ -61,3 +67,4 @@ async def test_a_frozen_cluster_has_every_write_up_to_some_point_and_none_after_
         copied = [key for key in acknowledged if key in content]
         assert copied == acknowledged[: len(copied)]
         assert count_before <= len(copied) <= count_after + 1
+        assert counts_in_pause[-1] <= len(copied) <= counts_in_pause[-1] + 1
