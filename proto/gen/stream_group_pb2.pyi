@@ -45,6 +45,10 @@ class GroupOp(_message.Message):
         """append `rows` as records with the timestamp `number`; this belongs to no group"""
         EXPIRE: GroupOp._Kind.ValueType  # 6
         """end the session of `member`, as if it had timed out"""
+        KAFKA_BEAT: GroupOp._Kind.ValueType  # 7
+        """renew the session that the group's Kafka members share, for at least `silent_ms`"""
+        KAFKA_LEAVE: GroupOp._Kind.ValueType  # 8
+        """end that session"""
 
     class Kind(_Kind, metaclass=_KindEnumTypeWrapper): ...
     BEAT: GroupOp.Kind.ValueType  # 0
@@ -61,6 +65,10 @@ class GroupOp(_message.Message):
     """append `rows` as records with the timestamp `number`; this belongs to no group"""
     EXPIRE: GroupOp.Kind.ValueType  # 6
     """end the session of `member`, as if it had timed out"""
+    KAFKA_BEAT: GroupOp.Kind.ValueType  # 7
+    """renew the session that the group's Kafka members share, for at least `silent_ms`"""
+    KAFKA_LEAVE: GroupOp.Kind.ValueType  # 8
+    """end that session"""
 
     KIND_FIELD_NUMBER: _builtins.int
     MEMBER_FIELD_NUMBER: _builtins.int

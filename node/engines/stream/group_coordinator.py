@@ -17,6 +17,7 @@ from typing import Protocol
 from zlib import crc32
 
 import msgspec
+import structlog
 
 from tenfold.client.stream import Stream
 from tenfold.node.engines.holdings import note_holding
@@ -24,7 +25,8 @@ from tenfold.node.engines.host import HostNode
 from tenfold.node.engines.reset.hook import ResetHook
 from tenfold.node.engines.stream import error_codes, offsets
 from tenfold.node.engines.stream.consumer_group import ConsumerGroup, GroupError
-from tenfold.node.engines.stream.incremental_group import IncrementalGroup, StoredIncrementalGroup
+from tenfold.node.engines.stream.incremental_group import SESSION_TIMEOUT_S, IncrementalGroup, StoredIncrementalGroup
+from tenfold.node.engines.stream.kafka_sessions import KafkaSessions, NativeMembersError, has_native_members
 from tenfold.node.engines.stream.keys import is_valid_name
 from tenfold.node.engines.stream.proposals import propose_locally
 from tenfold.node.replication.replica import Replica
@@ -37,6 +39,8 @@ DELETE_OFFSET = -1
 
 Group = ConsumerGroup | IncrementalGroup
 """A group uses one rebalance protocol at a time. While it is empty, the next member to join chooses it."""
+
+log = structlog.get_logger("streams")
 
 
 class LocalBroker(Protocol):
@@ -61,6 +65,7 @@ class GroupCoordinator(ResetHook):
         self._member_numbers = count(crc32(broker.node.config.cluster_id.encode()))
         self._groups: dict[str, Group] = {}
         self._store_tasks: dict[str, asyncio.Task[None]] = {}  # the running `_store_empty` of each group
+        self._sessions = KafkaSessions()
         self._tick()
 
     def group(self, name: str) -> Group:
@@ -89,6 +94,45 @@ class GroupCoordinator(ResetHook):
             if incremental.group_epoch:  # A classic group has no such field, so it decodes with the epoch 0.
                 return IncrementalGroup(replica.core.term, incremental, store)
         return ConsumerGroup(replica.core.term, stored, store, self._member_numbers)
+
+    def _leader(self, name: str) -> Replica:
+        """Return the replica of a group's shard. Raises GroupError unless it leads."""
+        if (replica := self._broker.local_leader(name.encode())) is None:
+            raise GroupError(error_codes.NOT_COORDINATOR)
+        return replica
+
+    async def admit_member(self, name: str, session_timeout_s: float) -> None:
+        """Keep native members out of a group. The caller must add its member before it yields to the event loop.
+
+        Raises NativeMembersError if the group has some, and GroupError as `group` does.
+        """
+        self.group(name)
+        try:
+            await self._sessions.renew(self._leader(name), name, session_timeout_s)
+        except NativeMembersError as error:
+            log.warning("refused a Kafka consumer", reason=error.message)  # JoinGroup has no field for a message.
+            raise
+
+    async def confirm_member(self, name: str, member_id: str) -> None:
+        """Keep native members out of a group for a member's next session timeout. Call this before serving it.
+
+        If they have taken over while no Kafka member reached a coordinator, all Kafka members are removed.
+        """
+        group = self.group(name)
+        if member_id not in group.members:
+            return
+        timeout_s = SESSION_TIMEOUT_S
+        if isinstance(group, ConsumerGroup):
+            timeout_s = group.members[member_id].session_timeout_s
+        try:
+            await self._sessions.renew(self._leader(name), name, timeout_s)
+        except NativeMembersError:
+            for outdated_id in list(group.members):
+                group.expire(outdated_id)
+
+    def has_native_members(self, name: str) -> bool:
+        """Return whether the Python client's consumers use a group. Raises GroupError on any but its coordinator."""
+        return has_native_members(self._leader(name), name)
 
     def classic_group(self, name: str, *, is_joining: bool = False) -> ConsumerGroup:
         """Return a group for a request of the classic protocol. Raises GroupError if it uses the other one.
@@ -168,7 +212,7 @@ class GroupCoordinator(ResetHook):
         """Delete an empty group and its offsets. Raises GroupError if it has members or does not exist."""
         committed = await self._broker.stream.offsets(name)
         group = self.group(name)
-        if group.members:
+        if group.members or self.has_native_members(name):
             raise GroupError(error_codes.NON_EMPTY_GROUP)
         if not (committed or group.generation):
             raise GroupError(error_codes.GROUP_ID_NOT_FOUND)
@@ -189,9 +233,7 @@ class GroupCoordinator(ResetHook):
         GroupError: INVALID_PRODUCER_EPOCH for a fenced producer, and NOT_COORDINATOR for any other failure, so that
         the client looks the coordinator up again and retries.
         """
-        replica = self._broker.local_leader(name.encode())
-        if replica is None:
-            raise GroupError(error_codes.NOT_COORDINATOR)
+        replica = self._leader(name)
         results = await propose_locally({replica: StreamCommand(ops=ops)})
         for result in results[replica]:
             if result.error == error_codes.INVALID_PRODUCER_EPOCH:
@@ -202,6 +244,12 @@ class GroupCoordinator(ResetHook):
     async def _store_membership(self, name: str, data: bytes) -> None:
         """Replicate a group's encoded membership. Raises GroupError as `write` does."""
         await self.write(name, StreamOp(kind=StreamOp.GROUP, name=name, data=data))
+        await self._end_session_if_empty(name)
+
+    async def _end_session_if_empty(self, name: str) -> None:
+        """Let native members into a group once it has no Kafka members."""
+        if not self.group(name).members:
+            await self._sessions.end(self._leader(name), name)
 
     def _tick(self) -> None:
         """Expire the sessions of members, unload empty groups, and schedule the next tick.
@@ -209,16 +257,19 @@ class GroupCoordinator(ResetHook):
         An empty group is unloaded only once its stored membership is empty too.
         """
         self._timer = asyncio.get_running_loop().call_later(TICK_S, self._tick)
-        for name in list(self._groups):
-            with suppress(GroupError):  # another node has become its coordinator
+        for name in dict.fromkeys([*self._groups, *self._sessions.groups]):
+            try:
                 group = self.group(name)
-                group.advance_time(TICK_S)
-                if group.members or name in self._store_tasks:
-                    continue
-                if group.has_stored_members:
-                    self._store_tasks[name] = asyncio.ensure_future(self._store_empty(name))
-                else:
-                    del self._groups[name]
+            except GroupError:  # another node has become its coordinator
+                self._sessions.forget(name)
+                continue
+            group.advance_time(TICK_S)
+            if group.members or name in self._store_tasks:
+                continue
+            if group.has_stored_members or name in self._sessions.groups:
+                self._store_tasks[name] = asyncio.ensure_future(self._store_empty(name))
+            else:
+                del self._groups[name]
 
     async def _store_empty(self, name: str) -> None:
         """Replicate that a group has lost its last member, unless a new one has joined since."""
@@ -227,6 +278,8 @@ class GroupCoordinator(ResetHook):
                 group = self.group(name)
                 if not group.members and group.has_stored_members:
                     await group.store_departures()
+                else:
+                    await self._end_session_if_empty(name)
         finally:
             del self._store_tasks[name]
 
@@ -239,6 +292,7 @@ class GroupCoordinator(ResetHook):
         yield
         for name in list(self._groups):
             if self._broker.local_leader(name.encode()) is replica:
+                self._sessions.forget(name)
                 self._groups.pop(name).close(error_codes.NOT_COORDINATOR)
 
     def close(self) -> None:

@@ -11,6 +11,7 @@ Invariants:
 - A partition has at most one owner, and each new owner gets a higher epoch, which acts as a fencing token.
 - A member's state and the offset that Kafka clients see are committed in the same log entry.
 - Once a partition has a new owner, commits of the previous owner have no effect.
+- A group never has live sessions of both the Python client and Kafka's consumers (see kafka_sessions.py).
 
 Each public method of `Store` handles the GroupOp or GroupQuery kind of the same name (proto/stream_group.proto).
 In particular, `beat` is a member's heartbeat, and `given` acknowledges the delivery of rows. In the messages and
@@ -22,7 +23,7 @@ from types import MappingProxyType
 
 import apsw
 
-from tenfold.cluster.errors import invalid
+from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.formats.record_batches import pack, partition_name, validate_topic_name
 from tenfold.node.engines.database.base import BaseStore, CallContext
 from tenfold.node.engines.database.batched_migrations import BatchedMigration
@@ -50,6 +51,9 @@ AFTER_ALL_NAMES = b"\xff" * 4097
 """A row's name has at most 4096 bytes, so this sorts after all of them."""
 NO_OFFSET = -1
 """Committing this deletes a group's offset."""
+KAFKA_SESSION = "topic=''"
+"""Selects the row of `stream_member` that all Kafka members of a group share."""
+NATIVE_SESSION = "topic>''"
 
 ROWS_BY_PARTITION = BatchedMigration(
     name="stream.partition_row",
@@ -106,7 +110,8 @@ number INTEGER, news INTEGER,
             PRIMARY KEY(grp, name, topic, partition)) WITHOUT ROWID;
         CREATE INDEX stream_row_news ON stream_row(grp, name) WHERE news"""
     batched_migrations = (ROWS_BY_PARTITION,)
-    timer_queries = ("SELECT min(until)+1 FROM stream_member WHERE until>=?1",)
+    timer_queries = (f"SELECT min(until)+1 FROM stream_member WHERE until>=?1 AND {NATIVE_SESSION}",)
+    """Kafka's sessions start again after a failover, so they need no timer."""
     data_queries = MappingProxyType({"states of stream processors": "SELECT 1 FROM stream_row"})
 
     def __init__(self, connection: apsw.Connection) -> None:
@@ -119,17 +124,46 @@ number INTEGER, news INTEGER,
         """Renew a member's session, and return its partitions. Those that it must release are marked `leaving`.
 
         This also adds a new member, removes expired ones, and gives the member unowned partitions up to its quota.
-        Raises InvalidArgument if the name of the group or of a topic is invalid.
+        Raises InvalidArgument if the name of the group or of a topic is invalid, and fails with the code
+        CONDITION_FAILED while the group has Kafka members.
         """
         is_utf8 = "\ufffd" not in call.key.decode(errors="replace")  # an invalid byte decodes to U+FFFD
         if not 0 < len(call.key) <= GROUP_NAME_BYTES_MAX or b"\0" in call.key or not is_utf8:
             raise invalid("group", f"the name must be 1 to {GROUP_NAME_BYTES_MAX} bytes of UTF-8 without NUL bytes")
+        if self._has_session(call.key, KAFKA_SESSION, call.now_ms):
+            raise _other_members_error(call.key, "Kafka consumers")
         result = GroupResult()
         for subscription in op.topics:
             roster = self._rosters.get(call.key, validate_topic_name(subscription.topic, "topics.topic"), call.database)
             self._renew_session(subscription.topic, op, roster, call)
             result.parts.extend(self._assign(subscription, op.member, roster, call))
         return result
+
+    def kafka_beat(self, op: GroupOp, call: CallContext) -> GroupResult:
+        """Renew the session of the Kafka members. Fails with the code CONDITION_FAILED if there are native ones."""
+        if self.has_native_members(call.key, call.now_ms):
+            raise _other_members_error(call.key, "consumers of Tenfold's own client")
+        # A native member whose session has expired must not commit any more.
+        self._rosters.discard(call.key)
+        self._sql(f"DELETE FROM stream_member WHERE grp=? AND {NATIVE_SESSION}", (call.key,))
+        self._sql("UPDATE stream_part SET holder='' WHERE grp=? AND holder<>''", (call.key,))
+        self._sql(
+            "INSERT INTO stream_member VALUES(?1,'','',?2) ON CONFLICT DO UPDATE SET until=max(until, ?2)",
+            (call.key, call.now_ms + op.silent_ms),
+        )
+        return GroupResult()
+
+    def kafka_leave(self, op: GroupOp, call: CallContext) -> GroupResult:
+        """End the session of the Kafka members."""
+        self._sql(f"DELETE FROM stream_member WHERE grp=? AND {KAFKA_SESSION}", (call.key,))
+        return GroupResult()
+
+    def has_native_members(self, group: bytes, now_ms: int) -> bool:
+        return self._has_session(group, NATIVE_SESSION, now_ms)
+
+    def _has_session(self, group: bytes, condition: str, now_ms: int) -> bool:
+        statement = f"SELECT 1 FROM stream_member WHERE grp=? AND {condition} AND until>=? LIMIT 1"
+        return bool(self._sql(statement, (group, now_ms)).fetchall())
 
     def destination(self, op: TxnOp) -> tuple[str, str]:
         """Return the topic, whose partition the key names."""
@@ -195,7 +229,7 @@ number INTEGER, news INTEGER,
 
     def _end_sessions(self, member: str, call: CallContext, valid_at_ms: int = 0) -> bool:
         """Delete a member's sessions that last until `valid_at_ms` or longer, and return whether there were any."""
-        statement = "DELETE FROM stream_member WHERE grp=? AND id=? AND until>=? RETURNING topic"
+        statement = f"DELETE FROM stream_member WHERE grp=? AND {NATIVE_SESSION} AND id=? AND until>=? RETURNING topic"
         topics = self._sql(statement, (call.key, member, valid_at_ms)).fetchall()
         for (topic,) in topics:
             self._rosters.update(call.key, topic, call.database, partial(Roster.remove_member, member=member))
@@ -342,6 +376,11 @@ number INTEGER, news INTEGER,
             size += len(name) + len(value)
             answer.rows.add(name=name, value=value, number=number, news=news, topic=topic, partition=partition)
         return answer
+
+
+def _other_members_error(group: bytes, members: str) -> TenfoldError:
+    advice = "stop them, or use another group"
+    return TenfoldError(Code.CONDITION_FAILED, f"the group {group.decode()!r} is in use by {members}; {advice}")
 
 
 def _redirect_record(record: GroupRow, hops: int, call: CallContext) -> bool:

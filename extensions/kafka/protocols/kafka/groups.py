@@ -74,6 +74,7 @@ class GroupHandlers:
             session_timeout_s=request.session_timeout.total_seconds(),
             rebalance_timeout_s=getattr(request, "rebalance_timeout", request.session_timeout).total_seconds(),
         )
+        await self._coordinator.admit_member(request.group_id, join.session_timeout_s)
         result = await self._coordinator.classic_group(request.group_id, is_joining=True).join(join)
         self._coordinator.note_membership(request.group_id, result.member_id)
         members = [
@@ -96,6 +97,7 @@ class GroupHandlers:
 
         Fails with INCONSISTENT_GROUP_PROTOCOL if the request names another protocol than the group's (KIP-559).
         """
+        await self._coordinator.confirm_member(request.group_id, request.member_id)
         group = self._coordinator.classic_group(request.group_id)
         type_matches = getattr(request, "protocol_type", None) in (None, group.protocol_type)
         name_matches = getattr(request, "protocol_name", None) in (None, group.protocol)
@@ -117,6 +119,7 @@ class GroupHandlers:
         """Renew a member's session. An error asks it to rejoin."""
         if await choose_fault(Kind.EXPIRE):
             await self._coordinator.expire_member(request.group_id, request.member_id)
+        await self._coordinator.confirm_member(request.group_id, request.member_id)
         self._coordinator.classic_group(request.group_id).heartbeat(member_identity(request), request.generation_id)
         return HeartbeatResponse(throttle_time=NO_THROTTLE, error_code=ErrorCode.none)
 

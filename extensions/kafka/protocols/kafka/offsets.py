@@ -95,6 +95,7 @@ class OffsetHandlers:
         """Store a group's offsets. The whole request fails if the group rejects the member or its generation."""
         async with caller.lookup_lock:  # The connection's later commits must not overtake this one during the lookup.
             errors = await self._validate_offsets(request)
+            await self._coordinator.confirm_member(request.group_id, request.member_id)
         if await choose_fault(Kind.EXPIRE):
             await self._coordinator.expire_member(request.group_id, request.member_id)
         group = self._coordinator.group(request.group_id)
@@ -108,6 +109,7 @@ class OffsetHandlers:
         producer = Producer(request.transactional_id, request.producer_id, request.producer_epoch)
         transaction = await read_transaction(self._broker, request.transactional_id)
         check_participant(transaction, producer, request, is_added=request.group_id in participants_of(transaction))
+        await self._coordinator.confirm_member(request.group_id, member_identity(request).member_id)
         group = self._coordinator.group(request.group_id)
         generation = (
             request.generation_id_or_member_epoch if request.__version__ >= FIRST_TXN_VERSION_WITH_MEMBER else NO_EPOCH
@@ -137,7 +139,12 @@ class OffsetHandlers:
 
         `errors` has one entry for each partition of the request, in order. `epoch` is the producer's epoch. A
         `producer_id` of 0 means that there is no transaction.
+
+        As in a group with Kafka members, a commit from outside gets UNKNOWN_MEMBER_ID if there are native members.
         """
+        is_member = member_identity(request).member_id in self._coordinator.group(request.group_id).members
+        if not is_member and self._coordinator.has_native_members(request.group_id):
+            raise KafkaError(ErrorCode.unknown_member_id)
         ops = [
             StreamOp(
                 kind=StreamOp.OFFSET,
@@ -203,6 +210,8 @@ class OffsetHandlers:
         existing = await self._broker.partitions_exist(partitions)
         if not await self._coordinator.exists(name):
             raise KafkaError(ErrorCode.group_id_not_found)
+        if self._coordinator.has_native_members(name):
+            raise KafkaError(ErrorCode.non_empty_group)
         subscribed = _subscribed_topics(self._coordinator.group(name))
         codes = []
         ops = []
