@@ -22,6 +22,7 @@ import msgspec
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.extensions.items.engine import cells
 from tenfold.extensions.items.engine.cells import HEADER, Discarded, Entry, Mutation, Page, RangeTombstone, Row, Slice
+from tenfold.node.engines.database.cluster_time import start_of_age_ms
 from tenfold.node.engines.database.database import Database, Execute
 
 ROW_BYTES_MAX = 1 << 20
@@ -105,9 +106,10 @@ class PartitionWriter:
 
         # 4. Apply the changes to the working copies, and store those.
         retention_s = mutation.tombstone_retention_s
+        start_s = start_of_age_ms(self._sql, mutation.now_us // 1000) // 1000
         for delete, purge_from in zip(mutation.deletes, purge_starts, strict=True):
             timestamp = winning_timestamp if delete.timestamp is None else delete.timestamp
-            added = RangeTombstone(delete.low, delete.high, timestamp, self._now_s, purge_from, retention_s)
+            added = RangeTombstone(delete.low, delete.high, timestamp, start_s, purge_from, retention_s)
             self._header.ranges = [
                 *(earlier for earlier in self._header.ranges if not added.supersedes(earlier)),
                 added,
@@ -117,7 +119,7 @@ class PartitionWriter:
             if write.changes and not self._database.must_apply:
                 self._check_newer_than_discarded(write.sort, timestamp)
             try:
-                cells.apply_write(self._rows[write.sort], write, timestamp, self._now_s, retention_s)
+                cells.apply_write(self._rows[write.sort], write, timestamp, start_s, retention_s)
             except TenfoldError:  # A list index is out of bounds.
                 # In a write that must be applied, the element has expired since the dry run, and the error is ignored.
                 if not self._database.must_apply:

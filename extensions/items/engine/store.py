@@ -36,10 +36,10 @@ from tenfold.extensions.items.engine.tables import (
     RETENTION_MS,
     WIDE_TABLE_PREFIX,
     TableSettings,
+    expired_until_s,
     expiry_time_s,
     is_simple,
     list_expired_items,
-    wall_clock_s,
 )
 from tenfold.node.engines.database.base import BaseStore, CallContext
 from tenfold.node.engines.database.database import Database
@@ -248,7 +248,7 @@ class Store(BaseStore[ItemOp, ItemQuery]):
         only_if_expired = op.ended
         if only_if_expired:
             expires_at_s = expiry_time_s(settings, item)
-            if not expires_at_s or expires_at_s > wall_clock_s(self._sql):
+            if not expires_at_s or expires_at_s > expired_until_s(self._sql):
                 raise TenfoldError(Code.CONDITION_FAILED, "the item has not expired")
 
     def _upsert(self, key: RowKey, item_json: str, expires_at_s: int | None, database: Database) -> None:
@@ -266,7 +266,8 @@ class Store(BaseStore[ItemOp, ItemQuery]):
         if not call.database.must_apply:
             self._settings.check_revision(op.table, mutation.revision)
         if self._settings.for_write(op, call.database) is not None:
-            partitions.PartitionWriter(call.database, op.table, call.key, mutation.now_us // 1_000_000).mutate(mutation)
+            now_s = min(mutation.now_us // 1_000_000, expired_until_s(self._sql))
+            partitions.PartitionWriter(call.database, op.table, call.key, now_s).mutate(mutation)
         return b""
 
     def slice(self, query: ItemQuery, call: CallContext) -> bytes:
@@ -281,7 +282,7 @@ class Store(BaseStore[ItemOp, ItemQuery]):
         """Purge the expired cells and tombstones of a row."""
         from tenfold.extensions.items.engine import partitions
 
-        partitions.PartitionWriter(call.database, op.table, call.key, int(wall_clock_s(self._sql))).compact(op.sort)
+        partitions.PartitionWriter(call.database, op.table, call.key, expired_until_s(self._sql)).compact(op.sort)
         return b""
 
     # -- operations on tables ------------------------------------------------------------------------------------------

@@ -16,6 +16,7 @@ from typing import NamedTuple
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.extensions.items.attribute_values import Document
 from tenfold.node.engines.database.base import RowCache
+from tenfold.node.engines.database.cluster_time import present_ms
 from tenfold.node.engines.database.database import Database, Execute
 from tenfold.proto.gen.items_pb2 import ItemAnswer, ItemOp, ItemTable
 
@@ -144,11 +145,15 @@ def is_simple(settings: ItemTable) -> bool:
 def wall_clock_s(sql: Execute) -> float:
     """Return the node's wall-clock time in seconds since 1970.
 
-    Expiry times and the dates in stream records use it instead of shard time, because users compare them with their
-    own clocks.
+    The dates in stream records use it instead of shard time, because users compare them with their own clocks.
     """
     seconds: float = sql("SELECT unixepoch('now', 'subsec')").fetchone()[0]
     return seconds
+
+
+def expired_until_s(sql: Execute) -> int:
+    """Return the latest expiry time that has passed on the clocks of most nodes, or 0 if no other node is heard."""
+    return present_ms(sql) // 1000
 
 
 def expiry_time_s(settings: ItemTable, item: Document) -> int | None:
@@ -164,10 +169,10 @@ def expiry_time_s(settings: ItemTable, item: Document) -> int | None:
 def list_expired_items(sql: Execute) -> ItemAnswer:
     """Return the keys of a batch of the items, from all tables, that expired less than `EXPIRY_AGE_MAX_S` ago."""
     answer = ItemAnswer()
-    now_s = wall_clock_s(sql)
+    now_s = expired_until_s(sql)
     rows = sql(
         "SELECT tbl, part, sort FROM item WHERE ends<=? AND ends>? LIMIT ?",
-        (now_s, now_s - EXPIRY_AGE_MAX_S, BATCH_ROWS_MAX),
+        (now_s, max(0, now_s - EXPIRY_AGE_MAX_S), BATCH_ROWS_MAX),
     )
     for table, partition, sort in rows:
         answer.items.add(table=table, partition=partition, sort=sort)

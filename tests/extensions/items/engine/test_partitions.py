@@ -3,6 +3,7 @@
 import time
 
 import msgspec
+import pytest
 
 from tenfold.cluster.errors import Code
 from tenfold.extensions.items.engine import partitions
@@ -20,6 +21,7 @@ from tenfold.extensions.items.engine.cells import (
     Slice,
 )
 from tenfold.proto.gen.items_pb2 import ItemAnswer, ItemOp, ItemQuery
+from tests.extensions.items.engine.skewed_world import HOUR_S, SkewedWorld
 from tests.node.engines.database.store_world import StoreWorld
 
 TABLE = "#cql.1"
@@ -75,3 +77,14 @@ def test_a_large_deletion_hides_its_rows_at_once_and_keeps_its_tombstone_until_t
 
 def test_a_table_of_documents_cannot_get_cells():
     assert mutate(StoreWorld("items"), [put(1)], table="0123abcd").code == Code.INVALID_ARGUMENT
+
+
+@pytest.mark.parametrize("skew_s", [2 * HOUR_S, -2 * HOUR_S])
+def test_a_cell_keeps_its_ttl_whether_the_wrong_clock_writes_it_or_its_row(skew_s):
+    world = SkewedWorld(skew_s)
+    mutate(world, [put(1, ttl_s=HOUR_S)])
+    other_column = put(1)
+    other_column.changes.clear()
+    mutate(world, [other_column, put(2, ttl_s=HOUR_S)], age_s=-skew_s)
+    assert not run_expiry_round(world)
+    assert live_rows(world) == [1, 2]

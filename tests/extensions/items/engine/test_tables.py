@@ -10,6 +10,7 @@ from tenfold.extensions.items.attribute_values import encode_key
 from tenfold.extensions.items.engine.tables import RETENTION_MS
 from tenfold.proto.gen.items_pb2 import ItemIndex, ItemOp, ItemQuery, ItemTable
 from tenfold.proto.gen.txn_pb2 import Txn, TxnOp
+from tests.extensions.items.engine.skewed_world import HOUR_S, SkewedWorld
 from tests.extensions.items.engine.table_calls import query, run_ok
 from tests.node.engines.database.store_world import StoreWorld
 
@@ -170,3 +171,13 @@ def test_put_all_writes_nothing_if_one_item_is_invalid_or_locked(world):
     assert not world.txn(Txn(step=Txn.PREPARE, id=b"p", ops=[put_all([b"b"], [b"{}"])])).code
     assert world.txn(Txn(ops=[put_all([b"a", b"b"], [b"{}"] * 2)])).blocker.id == b"p"
     assert not query(world, 0).items
+
+
+def test_items_expire_by_the_clocks_of_the_majority():
+    world = SkewedWorld(2 * HOUR_S)
+    run_ok(world, ItemOp.SET, settings=ItemTable(revision=1, ends="ends"))
+    for name, ttl_s in (b"past", -HOUR_S), (b"future", HOUR_S):
+        document = json.dumps({"ends": {"N": str(int(time.time()) + ttl_s)}})
+        run_ok(world, ItemOp.PUT, sort=name, document=document.encode())
+    assert [row.sort for row in query(world, ItemQuery.ENDED).items] == [b"past"]
+    assert world.run(ItemOp(kind=ItemOp.DELETE, table="t", sort=b"future", ended=True)).code == Code.CONDITION_FAILED
