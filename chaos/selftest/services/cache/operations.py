@@ -362,7 +362,6 @@ class DurableKeys(StoredKeys):
 NOT_IN_STORE = (
     "$date",  # Keys expire by shard time there, so a date becomes a TTL.
     "TAG",  # Tags belong to the cached copy.
-    "XSETID",  # It depends on the counters that start again after a reload.
 )
 
 
@@ -370,8 +369,6 @@ class BoundKeys(StoredKeys):
     name = "bound"
     sequences = 12
     databases = (WRITE_THROUGH_DATABASE, SMALL_BOUND_DATABASE)
-    # The manual says that the first two start again after a reload. The others are derived from them.
-    normalisers = MappingProxyType(dict.fromkeys(("entries-added", "max-deleted-entry-id", "entries-read", "lag")))
 
     def _stored_name(self, key: str) -> str:
         return STORES[self.db] + self._name(key)

@@ -13,7 +13,7 @@ from msgspec import MsgspecError, convert, msgpack
 
 from tenfold.node.engines.cache.memory.expiring_hash import ExpiringHash
 from tenfold.node.engines.cache.memory.sorted_chunks import SortedChunks
-from tenfold.node.engines.cache.memory.stream import Record, Stream, StreamCounters, StreamId
+from tenfold.node.engines.cache.memory.stream import FIRST_ID, Record, Stream, StreamCounters, StreamId
 from tenfold.node.engines.cache.set_order import in_order
 
 MAGIC = b"\0resp\0"
@@ -99,12 +99,12 @@ def pack(value: Value) -> bytes:
 
     Anything else becomes MAGIC and the MessagePack list [type name, content]. A stream may have further fields in that
     list: its last id, and before that the pair (counters, records of its groups).
-    The counters of a stream without groups are not stored, so `unpack` derives them from the remaining entries.
+    Without that pair, `unpack` derives the counters from the entries.
     """
     if isinstance(value, bytes):
         return (MAGIC + msgpack.encode(["string", value])) if value.startswith(MAGIC) else value
     fields: list[object] = [TYPE_NAMES[type(value)], list(elements(value))]
-    if isinstance(value, Stream) and value.groups:
+    if isinstance(value, Stream) and (value.groups or value.counters != StreamCounters(len(value), FIRST_ID)):
         fields += ((value.counters, [record for _, record in value.records()]), value.last_id)
     elif isinstance(value, Stream) and value.last_id != value.newest_id:
         fields.append(value.last_id)
