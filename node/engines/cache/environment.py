@@ -1,18 +1,17 @@
 """What all parts of a node's cache engine share: its clocks, its memory, the databases' settings and its tasks."""
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Coroutine
 from itertools import count
 from random import Random
 
 from tenfold.client.cache import DATABASES, default_settings
-from tenfold.client.cache.settings import DEFAULT_KEY_PREFIX, MEMCACHED_DATABASE, PERSISTED_MODES
+from tenfold.client.cache.settings import DEFAULT_KEY_PREFIX, MEMCACHED_DATABASE
 from tenfold.cluster.limits import MIB
 from tenfold.cluster.ring.ring import shard_of
 from tenfold.node.engines.cache.change_feed import ChangeFeed
 from tenfold.node.engines.cache.memory.memcached import MemcachedState
 from tenfold.node.engines.cache.memory.usage import NodeMemory
-from tenfold.node.engines.cache.persistence.clock import BoundClock
 from tenfold.node.engines.cache.reply import (
     PendingReply,
     TaskReply,
@@ -20,6 +19,7 @@ from tenfold.node.engines.cache.reply import (
     reply_of_task,
 )
 from tenfold.node.engines.host import EngineHost
+from tenfold.node.transport.steady_clock import SteadyClock
 
 MEMORY_BYTES_MAX = 128 * MIB
 """The node's memory limit for the keys of all databases."""
@@ -53,11 +53,10 @@ class Environment:
         self.shard_count = node.shards.data_shards
         self.map = node.map
         self.peers = node.peers
-        self.node_clock = node.ports.clock
-        self.monotonic = self.node_clock.monotonic
-        self.clock = self.node_clock.wall_ms
-        """Returns the wall-clock time in milliseconds, by which keys expire, except in a bound database."""
-        self._bound_clock = BoundClock(node.peers.cluster_clock)
+        self.steady_clock = SteadyClock(node.ports.clock, node.peers.cluster_clock)
+        self.monotonic = self.steady_clock.monotonic
+        self.clock = self.steady_clock.wall_ms
+        """Returns the Unix time in milliseconds by which keys expire."""
         self.random = Random(node.ports.random.randrange(0, 1 << SEED_BITS))
         self.limits = node.limits
         self.slices = node.ports.slices
@@ -79,8 +78,8 @@ class Environment:
         return self.host.settings.secret.encode()
 
     def unique_time_ns(self) -> int:
-        """Return the wall-clock time as an identifier: calls within one tick of the clock get different ones."""
-        now_ns = self.node_clock.wall_ns()
+        """Return the Unix time as an identifier: calls within one tick of the clock get different ones."""
+        now_ns = self.steady_clock.wall_ns()
         is_taken = 0 <= self._last_time_ns - now_ns < CLOCK_TICK_NS_MAX
         self._last_time_ns = self._last_time_ns + 1 if is_taken else now_ns
         return self._last_time_ns
@@ -89,25 +88,24 @@ class Environment:
         """Return whether a database commits every command to the Raft log of a single shard."""
         return self.settings[db].write == "durable"
 
-    def clock_of(self, db: int) -> Callable[[], int]:
-        """Return the clock by which the keys of a Redis database expire."""
-        return self._bound_clock.now_ms if self.settings[db].write in PERSISTED_MODES else self.clock
-
     def shard_of_key(self, db: int, key: bytes) -> int:
         """Return a key's shard. A key that is persisted in the key-value store has the same shard there."""
         return shard_of(self.key_prefixes[db] + key, self.shard_count)
 
     def tick(self) -> None:
         """Do the periodic work that belongs to no shard."""
-        self._synchronize_bound_clock()
+        self.synchronize_clock()
         self.changes.drop_silent_followers()
         if self.memory.lazy_free.pending:
             self.spawn(self.slices.run(self.memory.lazy_free.free()))
         if self.memory.over_limit:
             self.memory.evict(BACKGROUND_EVICTION_STEPS)
 
-    def _synchronize_bound_clock(self) -> None:
-        if step_ms := self._bound_clock.synchronize():
+    def synchronize_clock(self) -> None:
+        """Follow cluster time. If the clock jumps, the keys of bound databases keep the time left, as in the store."""
+        step_ms = self.steady_clock.synchronize()
+        self.memory.clock_doubt_ms = self.steady_clock.doubt_ms
+        if step_ms:
             for pool in self.memory.pools.values():
                 for space in pool.spaces:
                     if space.store is not None:

@@ -64,7 +64,7 @@ class Clients:
 
         The id combines a serial number with the node's position among the cluster's members.
         """
-        self._last_serial = max(self._last_serial + 1, self._engine.env.node_clock.wall_ns() // SERIAL_STEP_NS)
+        self._last_serial = max(self._last_serial + 1, self._engine.env.steady_clock.wall_ns() // SERIAL_STEP_NS)
         members = [member.node for member in self._engine.env.map.current.members]
         member_index = members.index(self._engine.env.node_id) if self._engine.env.node_id in members else 0
         return self._last_serial * DEFAULT.nodes_max + member_index

@@ -135,8 +135,8 @@ def ROLE(connection: Connection) -> bytes:
 
 
 def TIME(connection: Connection) -> bytes:
-    """Return the node's Unix time as seconds and microseconds. Syntax: `TIME`."""
-    return encode(server_time(connection.engine.env.node_clock), RESP2)
+    """Return the Unix time by which keys expire, as seconds and microseconds. Syntax: `TIME`."""
+    return encode(server_time(connection.engine.env.steady_clock), RESP2)
 
 
 async def WAIT(connection: Connection, replicas: bytes, timeout: bytes) -> bytes:

@@ -1,9 +1,9 @@
 """The probe of TTLs in the cache database, whose keys are only in their leader's memory.
 
-A TTL counts the leader's wall-clock time, which a fault may move. The probe therefore reads that clock, from the ID of
-a new stream entry in the same shard. The cache may also lose keys, so an early end counts only beside a *sentinel*, a
-key without a TTL, that is still there. A jump between two readings or an eviction could still imitate a wrong expiry,
-so a violation must repeat with new keys.
+A TTL counts the time of the leader's steady clock, which clock faults of most nodes move. The probe therefore reads
+that clock, from the ID of a new stream entry in the same shard. The cache may also lose keys, so an early end counts
+only beside a *sentinel*, a key without a TTL, that is still there. A jump between two readings or an eviction could
+still imitate a wrong expiry, so a violation must repeat with new keys.
 """
 
 import asyncio

@@ -10,7 +10,6 @@ it would have all rights even though it was configured with a restricted credent
 
 import asyncio
 import socket
-import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from enum import Enum, auto
@@ -40,6 +39,7 @@ from tenfold.node.faults.ticket import Origin
 from tenfold.node.protocols.endpoints.registry import Endpoints
 from tenfold.node.protocols.endpoints.stream_server import StreamConnection, StreamServer
 from tenfold.node.protocols.endpoints.tls import REQUIRES_TLS
+from tenfold.node.transport.steady_clock import SteadyClock
 
 PLAINTEXT_REFUSAL = wire.frame(0, Opcode.ERROR, wire.error_body(protocol_error(REQUIRES_TLS.decode())))
 FRAME_BYTES_MAX = 2 << 20
@@ -69,10 +69,12 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     `endpoints` provides what all protocol servers of the node share, such as the node's own client and the settings.
     """
     client = await endpoints.client()
+    clock = SteadyClock(endpoints.node.ports.clock, endpoints.node.peers.cluster_clock)
 
     def wall_clock_s() -> float:
-        """Return the Unix time in seconds, including any injected clock skew."""
-        return time.time() + endpoints.faults.clock.wall_offset_ms() / 1000
+        """Return the Unix time in seconds on which the nodes agree."""
+        clock.synchronize()
+        return clock.wall_ns() / 1e9
 
     def cluster_size() -> ClusterSize:
         return ClusterSize(1 + len(endpoints.node.peers.members()), endpoints.node.map.current.replication_factor)

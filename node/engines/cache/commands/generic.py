@@ -133,7 +133,7 @@ def _expire(
     such as NX. `name` is the command in lower case, for error messages.
     """
     conditions = _parse_expiry_conditions(words)
-    base_ms = UNIX_EPOCH_MS if is_unix_time else space.clock()
+    base_ms = UNIX_EPOCH_MS if is_unix_time else space.ttl_start_ms()
     expiry_ms = expiry_time(integer(time), unit_ms, base_ms, name)
     if space.find(key) is None:
         if expiry_ms <= space.clock():  # This is a way to delete a key.
@@ -325,7 +325,7 @@ def restore(space: Keyspace, key: bytes, time: bytes, payload: bytes, *words: by
     if milliseconds < 0:
         raise error("Invalid TTL value, must be >= 0")
     value = _read_payload(payload)
-    base_ms = UNIX_EPOCH_MS if b"ABSTTL" in flags else space.clock()
+    base_ms = UNIX_EPOCH_MS if b"ABSTTL" in flags else space.ttl_start_ms()
     expiry_ms = expiry_time(milliseconds, MILLISECOND_MS, base_ms, "restore")
     space.put(key, value)
     if milliseconds:  # 0 means that the key does not expire.

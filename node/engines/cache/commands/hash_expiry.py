@@ -98,7 +98,8 @@ def hexpire(
     space: Keyspace, key: bytes, time: bytes, first: bytes, second: bytes, third: bytes, *more: bytes
 ) -> list[int]:
     """Expire fields after a time. Syntax: `HEXPIRE key seconds [NX|XX|GT|LT] FIELDS count field...`."""
-    return _expire(space, "hexpire", key, (time, first, second, third, *more), unit_ms=1000, base_ms=space.clock())
+    words = time, first, second, third, *more
+    return _expire(space, "hexpire", key, words, unit_ms=1000, base_ms=space.field_ttl_start_ms())
 
 
 @command("HTTL")
@@ -112,7 +113,8 @@ def hpexpire(
     space: Keyspace, key: bytes, time: bytes, first: bytes, second: bytes, third: bytes, *more: bytes
 ) -> list[int]:
     """Expire fields after a time. Syntax: `HPEXPIRE key milliseconds [NX|XX|GT|LT] FIELDS count field...`."""
-    return _expire(space, "hpexpire", key, (time, first, second, third, *more), unit_ms=1, base_ms=space.clock())
+    words = time, first, second, third, *more
+    return _expire(space, "hpexpire", key, words, unit_ms=1, base_ms=space.field_ttl_start_ms())
 
 
 @command("HPTTL")

@@ -68,7 +68,7 @@ def _parse_expiry(space: Keyspace, options: dict[bytes, bytes], name: str) -> in
     if amount <= 0:
         raise error(f"invalid expire time in '{name}' command")
     unit_ms, is_absolute = TIME_FORMATS[option]
-    base_ms = 0 if is_absolute else space.clock()
+    base_ms = 0 if is_absolute else space.ttl_start_ms()
     return expiry_time(amount, unit_ms, base_ms, name)
 
 

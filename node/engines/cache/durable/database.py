@@ -88,7 +88,7 @@ class Database:
         self._executor = Executor(
             lambda on_change: DurableKeyspace(db, journal.view, log_index, env.memory, on_change),
             count_subscribers,
-            env.node_clock,
+            env.steady_clock,
             env.tokens,
             env.changes,
             env.slices,

@@ -9,16 +9,16 @@ cursor is the first bytes of a digest. A cursor therefore survives a failover.
 """
 
 import asyncio
-from collections.abc import Container
 from itertools import islice
 from typing import NamedTuple
 
 from tenfold.cluster.formats.key_ranges import prefix_end
 from tenfold.node.engines.cache.commands.arguments import ScanOptions, scan_cursor, scan_options
 from tenfold.node.engines.cache.durable.keyspace import DurableKeyspace
-from tenfold.node.engines.cache.durable.layout import decode_head, digest, scan_records
-from tenfold.node.engines.cache.durable.persistence import TIME_BYTES
+from tenfold.node.engines.cache.durable.layout import FIELD_EXPIRY_FORMAT, decode_head, digest, scan_records
+from tenfold.node.engines.cache.durable.persistence import TIME_BYTES, expire_stored_key
 from tenfold.node.engines.cache.memory.values import TYPE_NAMES
+from tenfold.node.replication.slices import TimeSlices
 
 CURSOR_BYTES = 6
 """The length of a cursor. A double, in which JavaScript clients hold a cursor, must represent it exactly."""
@@ -132,16 +132,16 @@ async def random_key(space: DurableKeyspace) -> bytes | None:
     return None
 
 
-async def count_keys(space: DurableKeyspace, earliest_expiry_ms: int | None) -> KeyCounts:
+async def count_keys(space: DurableKeyspace, earliest_expiry_ms: int | None, slices: TimeSlices) -> KeyCounts:
     """Count the keys that have not expired.
 
     No stored key expires before `earliest_expiry_ms`, which is None if no stored key expires at all.
     """
+    expired = 0 if earliest_expiry_ms is None else await _count_expired_on_disk(space, earliest_expiry_ms, slices)
     total = space.meta.keys
     expiring = space.meta.expiring_keys
-    changed = {digest(key): key for key in space.open_batch.keys}
-    for key_digest, key in changed.items():  # Count each changed key as it is in memory, not as it is stored.
-        if (head := space.read_head(key_digest)) is not None:
+    for key in list(space.open_batch.keys):  # Count each changed key as it is in memory, not as it is stored.
+        if (head := space.read_head(digest(key))) is not None:
             total -= 1
             if head.expires_ms is not None:
                 expiring -= 1
@@ -149,15 +149,16 @@ async def count_keys(space: DurableKeyspace, earliest_expiry_ms: int | None) -> 
             total += 1
             if space.expiry_ms(key) is not None:
                 expiring += 1
-    if earliest_expiry_ms is None:
-        return KeyCounts(total, expiring)
-    expired = await _count_expired_on_disk(space, earliest_expiry_ms, excluded_digests=changed)
     return KeyCounts(total - expired, expiring - expired)
 
 
-async def _count_expired_on_disk(space: DurableKeyspace, since_ms: int, excluded_digests: Container[bytes]) -> int:
-    """Count the stored keys that have expired since `since_ms` and are not deleted yet, except the excluded ones."""
+async def _count_expired_on_disk(space: DurableKeyspace, since_ms: int, slices: TimeSlices) -> int:
+    """Count the stored keys that have expired since `since_ms`, except those in the open batch.
+
+    The expiry index also lists hashes of which only a field is due. These lose that field, and so join the open batch.
+    """
     expired = 0
+    changed_digests = set(map(digest, space.open_batch.keys))
     prefix = space.names.expiries(space.meta.generation)
     start = prefix + since_ms.to_bytes(TIME_BYTES)
     end = prefix_end(prefix + space.now_ms.to_bytes(TIME_BYTES))
@@ -165,7 +166,20 @@ async def _count_expired_on_disk(space: DurableKeyspace, since_ms: int, excluded
         entries = [name for name, _ in islice(space.view.scan(start, end), EXPIRY_ENTRIES_PER_TURN)]
         if not entries:
             break
-        expired += sum(name[len(prefix) + TIME_BYTES :] not in excluded_digests for name in entries)
+        for name in entries:
+            key_digest = name[len(prefix) + TIME_BYTES :]
+            if key_digest in changed_digests:
+                continue
+            if space.meta.format >= FIELD_EXPIRY_FORMAT and await _has_expiring_fields(space, key_digest, slices):
+                await expire_stored_key(space, key_digest, slices)
+            else:
+                expired += 1
         start = entries[-1] + b"\0"  # The lowest name after the last one.
         await asyncio.sleep(0)
     return expired
+
+
+async def _has_expiring_fields(space: DurableKeyspace, key_digest: bytes, slices: TimeSlices) -> bool:
+    await slices.turn()
+    head = space.read_head(key_digest)
+    return head is not None and head.field_expiry_ms is not None

@@ -89,7 +89,7 @@ class DurableService:
     async def open(self, db: int) -> Database:
         """Return an open database, after opening it if necessary, once this node holds its shard's lease.
 
-        Raises TRYAGAIN if another node leads or the database is not durable here.
+        Raises TRYAGAIN if another node leads, the database is not durable here, or the clock is not checked yet.
         """
         async with self._opening:
             self._close_stale()
@@ -99,6 +99,9 @@ class DurableService:
                 raise RedisError(f"TRYAGAIN database {db} is not durable on the leader of its shard")
             # All keys of a durable database are in one shard, so the empty key finds that shard too.
             state = await self._leases.wait_for_lease(self._env.shard_of_key(db, b""), during_reset=True)
+            self._env.synchronize_clock()
+            if self._env.steady_clock.awaits_witness:
+                raise RedisError("TRYAGAIN no other node has confirmed the leader's clock yet")
             journal = Journal(state.replica, state.term, RecordNames(db))
             try:
                 log_index = await journal.recover()

@@ -33,7 +33,7 @@ class MemcachedState:
     """What the Memcached keyspaces of one node share."""
 
     flush_at_ms: int = 0
-    """The wall-clock time at which the latest delayed `flush_all` takes effect, or 0 if there was none.
+    """The Unix time at which the latest delayed `flush_all` takes effect, or 0 if there was none.
 
     The time is stored in the cluster's key-value store, and this is the node's copy of it.
     """
@@ -55,7 +55,7 @@ def cas_tokens(term: int, shard: int, shard_count: int, salt: int = 0) -> Iterat
 
 
 def time_of_exptime_ms(exptime: int, now_ms: int) -> int:
-    """Return the wall-clock time that a nonzero `exptime` stands for. A negative one is in the past."""
+    """Return the Unix time that a nonzero `exptime` stands for. A negative one is in the past."""
     if exptime > RELATIVE_EXPTIME_MAX:
         return min(exptime * 1000, NEVER_MS)
     seconds_from_now = max(exptime, -1)  # All negative values mean the same: the item has just expired.

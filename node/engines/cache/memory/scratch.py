@@ -84,6 +84,7 @@ class MultiShardKeyspace:
         first = next(iter(spaces.values()))
         self.db = first.db
         self.clock = first.clock
+        self.ttl_start_ms = first.ttl_start_ms
         self.notifier = first.notifier
         self.check_string_size = first.check_string_size
 

@@ -143,6 +143,8 @@ class NodeMemory:
         self, limit_bytes: int, monotonic: Callable[[], float] = lambda: 0.0, random: Random | None = None
     ) -> None:
         self.monotonic = monotonic
+        self.clock_doubt_ms = 0
+        """How much later than on the clock of the keyspaces it may be. See `SteadyClock`."""
         self.random = random or SystemRandom()
         self.limit_bytes = limit_bytes
         self.used_bytes = 0

@@ -130,7 +130,7 @@ class OrphanSweeper:
     """Walks over the containers of a shard, a few at a time, to find rows whose id no head names.
 
     `is_in_use` says whether the leader may still write the head for the rows with a prefix. It protects them if the
-    wall clock, `clock`, jumps past their grace period.
+    Unix time, `clock`, jumps past their grace period.
     """
 
     def __init__(

@@ -50,7 +50,7 @@ class PersistenceHost(Protocol):
     settings: list[Settings]
 
     def unique_time_ns(self) -> int:
-        """Return the wall-clock time as an identifier."""
+        """Return the Unix time as an identifier."""
 
 
 class BoundStore:

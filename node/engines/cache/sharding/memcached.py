@@ -57,7 +57,7 @@ async def flush_all(engine: CacheEngine, exptime: int) -> None:
 async def on_flush(engine: CacheEngine, context: Context, shard: bytes, deadline_ms: bytes) -> bytes:
     """Handle `_MCFLUSH` for a shard that this node leads.
 
-    It deletes the shard's items if the deadline is AT_ONCE, and otherwise makes them expire by that wall-clock time.
+    It deletes the shard's items if the deadline is AT_ONCE, and otherwise makes them expire by that Unix time.
     """
     if int(deadline_ms) != AT_ONCE:  # It visits every item, so the node's shards take turns.
         await engine.env.slices.turn()

@@ -78,16 +78,13 @@ class ShardHost(Protocol):
         """Unique numbers."""
 
     def clock(self) -> int:
-        """Return the wall-clock time in milliseconds."""
-
-    def clock_of(self, db: int) -> Callable[[], int]:
-        """Return the clock by which the keys of a Redis database expire."""
+        """Return the Unix time in milliseconds by which keys expire."""
 
     def monotonic(self) -> float:
         """Return the node's monotonic time in seconds."""
 
     def unique_time_ns(self) -> int:
-        """Return the wall-clock time as an identifier."""
+        """Return the Unix time as an identifier."""
 
     def spawn(self, work: Coroutine[object, None, None]) -> asyncio.Task[None]:
         """Start a background task."""
@@ -219,7 +216,7 @@ class ShardState:
         if db == MEMCACHED_DATABASE:
             space = MemcachedKeyspace(host.clock, host.memory, self.key_changed, host.memcached, self._cas_tokens)
         else:
-            space = Keyspace(db, host.clock_of(db), host.memory, self.key_changed)
+            space = Keyspace(db, host.clock, host.memory, self.key_changed)
             if host.settings[db].write in PERSISTED_MODES:
                 return space, self._bind(space)
         return space, _Companions(partial(MemoryListing, space, self.term), partial(DirectImport, space))

@@ -50,7 +50,7 @@ ARITY: Mapping[bytes, tuple[int, int]] = MappingProxyType(
 class ScriptHost(Protocol):
     """A database that keeps other clients away from the keys while a transaction or a script runs."""
 
-    node_clock: PreciseClock
+    steady_clock: PreciseClock
 
     async def call(self, args: list[bytes], proto: int) -> bytes:
         """Run a command on keys or on the whole database, and return its encoded reply."""
@@ -114,7 +114,7 @@ async def _run_keyless(host: ScriptHost, name: bytes, words: list[bytes]) -> byt
     if name == b"PUBLISH":
         return encode(await host.publish(*words), RESP2)
     if name == b"TIME":
-        return encode(server_time(host.node_clock), RESP2)
+        return encode(server_time(host.steady_clock), RESP2)
     if name == b"UNWATCH":
         return OK_REPLY
     # PING and ECHO remain. Both return their argument, which is optional for PING.

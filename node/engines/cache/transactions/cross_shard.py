@@ -108,8 +108,7 @@ async def _run_on_copies(engine: CacheEngine, context: Context, args: list[bytes
     keys = list(dict.fromkeys(keys))
     async with KeyLocks(engine, context, keys) as locked_context:
         changed_keys: set[bytes] = set()
-        clock = engine.env.clock_of(context.db)
-        space = scratch_keyspace(clock, lambda db, key: changed_keys.add(key), db=context.db)
+        space = scratch_keyspace(engine.env.clock, lambda db, key: changed_keys.add(key), db=context.db)
         # `_DUMP` and `_RESTORE` transfer a serialized value. An empty one stands for a missing key.
         dumps = await asyncio.gather(*(engine.router.query(locked_context, [b"_DUMP", key]) for key in keys))
         before = {key: dump or b"" for key, dump in zip(keys, dumps, strict=True)}

@@ -51,7 +51,7 @@ class LockingHost:
     """
 
     def __init__(self, engine: CacheEngine, context: Context, keys: Iterable[bytes] = ()) -> None:
-        self.node_clock = engine.env.node_clock
+        self.steady_clock = engine.env.steady_clock
         self._engine = engine
         self._context = context
         self._locked_keys = set(keys)

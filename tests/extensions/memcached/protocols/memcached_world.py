@@ -59,8 +59,10 @@ class MemcachedWorld(DurableWorld):
         self.wires.append(await Wire.connect(self.endpoints[name].ports["memcached"]))
         return self.wires[-1]
 
-    def skip_time(self, seconds):
-        """Move the wall clock of every node's cache forward."""
-        for engine in self.engines.values():
-            offset_ms = engine.env.node_clock.wall_offset_ms() + seconds * 1000
-            engine.env.node_clock.wall_offset_ms = lambda offset_ms=offset_ms: offset_ms
+    async def skip_time(self, seconds):
+        """Move the wall clock of every node forward, and wait until the caches have followed."""
+        for node in self.nodes.values():
+            offset_ms = node.ports.clock.wall_offset_ms() + seconds * 1000
+            node.ports.clock.wall_offset_ms = lambda offset_ms=offset_ms: offset_ms
+        target_ms = node.ports.clock.wall_ms()
+        await self.until(lambda: all(e.env.clock() >= target_ms for e in self.engines.values()), "the caches follow")

@@ -54,14 +54,14 @@ async def test_items_expire_and_a_delayed_flush_takes_all_that_were_written_befo
         assert await wire.send(b"flush_all 2000") == b"OK\r\n"
         await other.fill(KEYS[15:])
         await other.send(b"touch key0 0")
-        world.skip_time(1500)
+        await world.skip_time(1500)
         assert (await other.tokens([*KEYS, b"short", b"long"])).keys() == {*KEYS, b"long"}
-        world.skip_time(1000)
+        await world.skip_time(1000)
         assert await other.tokens([*KEYS, b"long"]) == {}
 
         await wire.send(b"flush_all 1000", b"flush_all")  # The second cancels the first.
         await other.fill(KEYS)
-        world.skip_time(2000)
+        await world.skip_time(2000)
         assert len(await wire.tokens(KEYS)) == len(KEYS)
 
 
@@ -86,7 +86,7 @@ async def test_a_handover_keeps_tokens_and_a_crash_neither_repeats_them_nor_canc
         assert (await wire.tokens(KEYS)).items() <= first_tokens.items()
         await wire.fill(KEYS)
         assert len({*first_tokens.values(), *(await wire.tokens(KEYS)).values()}) == 2 * len(KEYS)
-        world.skip_time(1000)
+        await world.skip_time(1000)
         assert await wire.tokens(KEYS) == {}
 
 

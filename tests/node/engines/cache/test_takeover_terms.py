@@ -8,7 +8,7 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from tenfold.client.core.tasks import LoopClock
+from tenfold.chaos.selftest.sim.runtime.clock import HostClock
 from tenfold.node.engines.cache.engine import CacheEngine
 from tenfold.node.engines.cache.environment import DEADLINE_S
 from tenfold.node.engines.cache.errors import unknown_command
@@ -35,7 +35,7 @@ class Leaders:
         host = MagicMock()
         host.node.ports.random = Random(1)
         host.node.config.node = name
-        host.node.ports.clock = LoopClock()
+        host.node.ports.clock = HostClock(asyncio.get_running_loop())
         host.node.peers.cluster_clock = ClusterClock(host.node.ports.clock, lambda: False)
         host.node.shards = SimpleNamespace(data_shards=1, replicas={1: MagicMock(shard=1, previous_terms={})})
         engine = self.engines[name] = CacheEngine(host)
