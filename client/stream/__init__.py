@@ -195,8 +195,11 @@ class Stream:
                     print(hour.start, hour.key, hour.value)
 
         A window closes, and is delivered, once the records' timestamps are `lateness` seconds past its end. If the
-        topic is idle, the wall clock is used instead. Records that arrive after that are available from `hours.late()`.
-        `hours.results()` yields all windows.
+        topic is idle, the wall clock is used instead. `hours.results()` yields all windows.
+
+        A record is late if the timestamps of its own partition have closed all its windows. It is then available from
+        `hours.late()`. Any other record is counted, and a closed window that it changes is delivered again. A timestamp
+        in the future closes no more windows than the present time would.
 
         `key` is a function that returns a record's grouping key. `time` is a function that returns its event time as a
         datetime or Unix time, by default the record's timestamp. `windows` is the type of window, and `reducer`

@@ -168,12 +168,12 @@ class WindowWorker[WindowType](Member, ABC):
                 if not self._may_have_more and now() < self._checked_at + IDLE_CHECK_INTERVAL_S:
                     return Status.ACTIVE
             self._checked_at = now()
+            was_idle = page is None and self._idle_timeout_expired()  # A page may arrive during the requests below.
             await self._commit_idle_and_revoked()
             if delivers:
                 await self._fetch_closed_windows()
         self._may_have_more = delivers and bool(self._ready)
-        is_idle = page is None and not self._may_have_more and self._idle_timeout_expired()
-        return Status.IDLE if is_idle else Status.ACTIVE
+        return Status.IDLE if was_idle and not self._may_have_more else Status.ACTIVE
 
     async def _commit_and_leave(self) -> None:
         await self._mark_delivered()

@@ -289,6 +289,21 @@ async def test_a_backlog_of_closed_windows_is_delivered_without_pauses(client):
     assert len(times) == 2000 and times[-1] < times[0] + 2
 
 
+async def test_a_record_that_arrives_during_a_slow_request_is_counted_before_the_loop_ends(world, client):
+    await client.stream.create("t")
+    hours = client.stream.windows("t", tumbling(100), count(), group="w", idle=0.8)
+    find_undelivered = hours._undelivered
+
+    async def find_slowly():
+        hours._undelivered = find_undelivered
+        await client.stream.produce("t", "x", time=10)
+        await world.advance_time(2)
+        return await find_undelivered()
+
+    hours._undelivered = find_slowly
+    assert [window.value for window in await processed(hours)] == [1]
+
+
 async def test_a_late_record_is_returned_with_all_its_fields(client):
     await client.stream.produce("t", "new", time=10_000)
     await client.stream.produce("t", "old", key="k", time=10, headers={"a": "b"})
