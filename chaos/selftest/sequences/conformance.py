@@ -9,6 +9,7 @@ import dataclasses
 import pickle
 from annotationlib import Format, get_annotations
 from collections.abc import Iterator, Mapping, Sequence
+from datetime import datetime
 from enum import Enum
 from typing import Any, NamedTuple
 
@@ -21,6 +22,7 @@ from tenfold.chaos.selftest.sequences.replies import (
     to_json,
 )
 from tenfold.chaos.selftest.specification import Call, Forbidden, Refused, Specification, nearest
+from tenfold.client.lock.held import Held
 from tenfold.cluster.errors import TenfoldError
 
 WORLDS_MAX = 200
@@ -122,7 +124,14 @@ def _alternatives(pickled: bytes, request: Request, template: Call) -> Iterator[
 
 
 def to_plain(value: Any) -> Any:
-    """Return an argument or a reply as dictionaries and lists. A record names its class in the field `type`."""
+    """Return an argument or a reply as dictionaries and lists. A record names its class in the field `type`.
+
+    A date becomes a Unix time. A held lock becomes the name and the token of each of its locks, in one list.
+    """
+    if isinstance(value, datetime):
+        return value.timestamp()
+    if isinstance(value, Held):
+        return [part for fence in value.tokens.items() for part in fence]
     if isinstance(value, Enum):
         return value.value
     if isinstance(value, TenfoldError):

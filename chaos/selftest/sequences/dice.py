@@ -1,6 +1,7 @@
 """Draws the arguments of operations."""
 
 from collections.abc import Callable, Mapping, Sequence
+from datetime import datetime, timedelta, timezone
 from random import Random
 from typing import NamedTuple
 
@@ -89,6 +90,11 @@ def expand(description: str) -> bytes:
     """Return the printable data that a `payload` describes."""
     size = int(description.partition("B#")[0])
     return Random(description).randbytes(size // 2 + 1).hex().encode()[:size]
+
+
+def as_date(unix_time: float) -> datetime:
+    """Return a Unix time as a date in a time zone that is neither UTC nor likely to be the host's."""
+    return datetime.fromtimestamp(unix_time, timezone(timedelta(hours=5, minutes=45)))
 
 
 def recent(dice: Dice) -> int:

@@ -20,13 +20,16 @@ class FencedTable(SpecifiedTable):
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
         self._held: Held | None = None
-        self._tokens: list[int] = []
+        self._holders: list[Held] = []
 
     async def _fence(self, which: str) -> dict[str, Any]:
         """Return the argument `if_fence`, or none for "". An outdated token is that of the lock's previous holder."""
-        while which and (self._held is None or (which == "outdated" and len(self._tokens) < 2)):
+        while which and (self._held is None or (which == "outdated" and len(self._holders) < 2)):
             await self.pass_lock_on()
-        return {"if_fence": (self._lock, self._tokens[-1 if which == "current" else -2])} if which else {}
+        if not which:
+            return {}
+        held = self._holders[-1 if which == "current" else -2]
+        return {"if_fence": held if len(self._holders) % 2 else (self._lock, held.token)}
 
     async def _release(self) -> None:
         held, self._held = self._held, None
@@ -44,6 +47,7 @@ class FencedTable(SpecifiedTable):
 
         async def acquire() -> int:
             self._held = await self.client.lock.acquire(self._lock, ttl=LONG_S)
+            self._holders.append(self._held)
             return self._held.token
 
-        self._tokens.append(await self.check("acquire", acquire(), self._lock))
+        await self.check("acquire", acquire(), self._lock)

@@ -2,6 +2,7 @@
 
 import dataclasses
 from collections.abc import Iterable, Mapping
+from datetime import datetime
 from enum import Enum
 from pathlib import Path
 from typing import Any
@@ -36,6 +37,8 @@ class PythonSource:
             return f"{value[:KEPT_BYTES]!r}.ljust({len(value)})"
         if value is None or isinstance(value, str | bytes | int | float):
             return repr(value)
+        if isinstance(value, datetime):
+            return f"{self._import_class(value)}.fromisoformat({value.isoformat()!r})"
         if isinstance(value, Path):
             return repr(str(value))
         if isinstance(value, Mapping):

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, ClassVar
 
 from tenfold.chaos.selftest.sequences.conformance import Conformance, Request, to_plain
-from tenfold.chaos.selftest.sequences.replies import refusal_or_raise
+from tenfold.chaos.selftest.sequences.replies import Incomparable, refusal_or_raise
 from tenfold.chaos.selftest.sequences.table import RETRIES_AT_EACH_END, Table, reply_of
 from tenfold.chaos.selftest.specification import Call, Specification
 from tenfold.cluster.errors import TenfoldError
@@ -68,6 +68,15 @@ class SpecifiedTable(Table):
         if isinstance(outcome, TenfoldError):
             raise outcome
         return outcome
+
+    async def within[T](self, seconds: float, action: Awaitable[T]) -> T:
+        """Await an action, which may have renewed a lease or have hidden an error if it takes longer."""
+        ends_s = self.side.leaders.now_s() + seconds
+        try:
+            return await action
+        finally:
+            if self.side.leaders.now_s() > ends_s:
+                raise Incomparable(f"a call has taken more than {seconds:.1f} s")
 
     def _call(self, start_s: float, reply: object) -> Call:
         leaders, conditions, shards = self.side.leaders, self.side.conditions, self.shards()

@@ -6,10 +6,12 @@ import tempfile
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, suppress
 from functools import partial
+from io import BytesIO
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any
 
+from tenfold.chaos.selftest.sequences.conformance import to_plain
 from tenfold.chaos.selftest.sequences.dice import FLAG, Maybe, around, count_back, expand, payload, recent
 from tenfold.chaos.selftest.sequences.fenced_table import FENCE, FencedTable
 from tenfold.chaos.selftest.sequences.replies import DataLost
@@ -60,7 +62,7 @@ class Buckets(FencedTable):
     opening = ("create", "share_files")
     routine = "put"
     timed = ("expire_soon",)
-    excluded = MappingProxyType({"presign *.progress": "It sends no request."})
+    excluded = MappingProxyType({"presign.edge": "It needs an extension, whose own tests follow such URLs."})
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
@@ -291,10 +293,13 @@ class Buckets(FencedTable):
         meta=TEXTS,
         condition=Maybe([{"if_absent": True}, {"if_etag": 0}, {"if_etag": 1}]),
         fence=FENCE,
+        form=lambda dice: dice.choice(["", "", "text", "file", "pieces", "async pieces"]),
     )
-    async def put(self, bucket: str, key: str, data: str, condition: Any = (), **options: Any) -> None:
-        name = self.prefix + bucket
-        await self._blob.put(name, key, expand(data), **await self._options(name, key, **options, **dict(condition)))
+    async def put(self, bucket: str, key: str, data: str, condition: Any = (), form: str = "", **options: Any) -> None:
+        name, content = self.prefix + bucket, expand(data) + ("é".encode() if form == "text" else b"")
+        options = await self._options(name, key, **options, **dict(condition))
+        request = self.client.blob.put(name, key, _as_source(content, form), **options)
+        await self.check("put", request, name, key, content, **options)
 
     @operation(Role.CHANGES, 0.5, mistake=range(len(INVALID)))
     async def write_invalid(self, mistake: int) -> None:
@@ -330,7 +335,8 @@ class Buckets(FencedTable):
     async def write(self, bucket: str, key: str, data: str, **options: Any) -> None:
         async def write() -> None:
             async with self.client.blob.open(self.prefix + bucket, key, "wb", **options) as file:
-                await file.write(expand(data))
+                for piece in _split(expand(data)):
+                    await file.write(piece)
 
         await self.check("write", write(), self.prefix + bucket, key, expand(data), **options)
 
@@ -350,24 +356,61 @@ class Buckets(FencedTable):
     async def upload_file(self, bucket: str, key: str, data: str, time: int = 1000, **options: Any) -> None:
         name, content = self.prefix + bucket, expand(data)
         options = await self._options(name, key, **options)
-        with tempfile.NamedTemporaryFile(buffering=0, suffix=".txt") as file:
-            file.write(content)
-            os.utime(file.name, (time, time))
-            upload = self.client.blob.upload_file(file.name, name, key, **options)
-            await self.check("upload_file", upload, {"data": content, "time": time}, name, key, **options)
+        reports: list[tuple[int, int]] = []
 
-    @operation(Role.READS, 1, on_real_nodes, bucket=BUCKETS, key=KEYS, version=VERSION, if_changed=FLAG)
-    async def download_file(self, bucket: str, key: str, **options: Any) -> None:
+        async def upload() -> object:
+            with tempfile.NamedTemporaryFile(suffix=".txt") as file:
+                _write_file(Path(file.name), content, time)
+                entry = await self.client.blob.upload_file(
+                    file.name, name, key, progress=lambda *report: reports.append(report), **options
+                )
+            return to_plain(entry) | {"progress": reports}
+
+        await self.check("upload_file", upload(), {"data": content, "time": time}, name, key, **options)
+
+    @operation(
+        Role.READS,
+        1,
+        on_real_nodes,
+        bucket=BUCKETS,
+        key=KEYS,
+        version=VERSION,
+        if_changed=FLAG,
+        time=Maybe([1000, 2000]),
+    )
+    async def download_file(self, bucket: str, key: str, time: int = 0, **options: Any) -> None:
+        """With a `time`, the file exists already, with other data of the object's size."""
         name, key = await self._existing(bucket, key)
         options = await self._options(name, key, **options)
+        latest = await self._blob.stat(name, key) if time else None
+        before = latest and {"data": b"-" * latest.size, "time": time}
+        reports: list[tuple[int, int]] = []
 
         async def download() -> object:
             with tempfile.TemporaryDirectory() as folder:
                 path = Path(folder, "object")
-                entry = await self.client.blob.download_file(name, key, path, **options)
-                return {"object": entry} | await asyncio.to_thread(_read_file, path)
+                if before:
+                    _write_file(path, **before)
+                entry = await self.client.blob.download_file(
+                    name, key, path, progress=lambda *report: reports.append(report), **options
+                )
+                return {"object": entry, "progress": reports} | await asyncio.to_thread(_read_file, path)
 
-        await self.check("download_file", download(), name, key, None, **options)
+        await self.check("download_file", download(), name, key, before, **options)
+
+    @operation(
+        Role.READS,
+        0.5,
+        on_real_nodes,
+        key=(*KEYS, "a b+c%20/../?#"),
+        method=Maybe(["PUT", "HEAD", "DELETE"]),
+        expires=Maybe([0, 1, 604_800, 604_801]),
+    )
+    async def presign(self, key: str, **options: Any) -> None:
+        """The URL is not followed, because that would start the S3 protocol, which is an extension, on the nodes."""
+        if secret := self.side.variables.get("AWS_SECRET_ACCESS_KEY"):
+            request = self.client.blob.presign(self._names[0], key, **options)
+            await self.check("presign", request, self._names[0], key, secret, **options)
 
     @operation(Role.READS, 2, bucket=BUCKETS, key=KEYS, version=VERSION, locates=FLAG)
     async def get(self, bucket: str, key: str, locates: bool = False, **options: Any) -> None:
@@ -391,6 +434,9 @@ class Buckets(FencedTable):
         async def seek(offset: int, whence: int) -> object:
             return files[0].seek(offset, whence)
 
+        async def read_blocks(size: int) -> bytes:
+            return b"".join([block async for block in files[0].blocks(size)])
+
         async with AsyncExitStack() as stack:
             await self.check("open", open_file(), name, key, **options)
             size = await self.check("seek", seek(0, os.SEEK_END), 0, os.SEEK_END)
@@ -399,6 +445,9 @@ class Buckets(FencedTable):
             await self.check("seek", seek(start, os.SEEK_SET), start)
             await self.checked(files[0]).peek(3)
             await self.checked(files[0]).read(BLOCK_BYTES)
+            if await self.check("seek", seek(0, os.SEEK_CUR), 0, os.SEEK_CUR):
+                await self.check("seek", seek(-1, os.SEEK_CUR), -1, os.SEEK_CUR)
+            await self.check("blocks", read_blocks(start), start)
             await self.checked(files[0]).read()
 
     @operation(Role.CHANGES, 3, bucket=BUCKETS, key=KEYS, version=VERSION, meta=TEXTS, tags=TEXTS)
@@ -422,6 +471,11 @@ class Buckets(FencedTable):
     @operation(Role.DRAINS, 5, bucket=BUCKETS, key=KEYS, version=VERSION, if_etag=Maybe([0, 0, 1]), fence=FENCE)
     async def delete(self, bucket: str, key: str, **options: Any) -> None:
         await self._blob.delete(self.prefix + bucket, key, **await self._options(self.prefix + bucket, key, **options))
+
+    @operation(Role.DRAINS, bucket=BUCKETS, keys=lambda dice: dice.sample(KEYS, dice.randint(1, 3)), fence=FENCE)
+    async def delete_keys(self, bucket: str, keys: list[str], fence: str = "") -> None:
+        name, options = self.prefix + bucket, await self._fence(fence)
+        await self.check("delete_list", self.client.blob.delete(name, iter(keys), **options), name, keys, **options)
 
     @operation(Role.CHANGES, 2, bucket=BUCKETS, key=KEYS, ending=("overwritten", "deleted", "version deleted"))
     async def use_outdated(self, bucket: str, key: str, ending: str) -> None:
@@ -499,6 +553,35 @@ class Buckets(FencedTable):
             bucket, key, upload = count_back(self._uploads, position)
             abort = self._execute(BlobOp.ABORT_UPLOAD, bucket, key=key, upload=upload)
             await self.check("abort_upload", abort, bucket, upload)
+
+
+def _split(data: bytes) -> list[bytes]:
+    """One piece is empty, and none ends where a block does."""
+    return [data[:1], b"", data[1:-7], data[1:][-7:]]
+
+
+def _as_source(data: bytes, form: str) -> Any:
+    """Return the data in a form that `put` accepts, and can read again for a retry."""
+
+    async def pieces() -> AsyncIterator[memoryview]:
+        for piece in _split(data):
+            yield memoryview(piece)
+
+    match form:
+        case "text":
+            return data.decode()
+        case "file":
+            file = BytesIO(b"head" + data)
+            file.seek(len(b"head"))
+            return file
+        case "pieces":
+            return partial(_split, data)
+    return pieces if form else data
+
+
+def _write_file(path: Path, data: bytes, time: int) -> None:
+    path.write_bytes(data)
+    os.utime(path, (time, time))
 
 
 def _read_file(path: Path) -> dict[str, object]:

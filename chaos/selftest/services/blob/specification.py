@@ -5,11 +5,13 @@ time. Suspended versioning and multipart uploads, which the Python API does not 
 """
 
 import hashlib
+import hmac
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import pairwise
 from typing import Any
+from urllib.parse import parse_qsl, quote, urlencode, urlsplit
 
 from tenfold.chaos.selftest.specification import (
     ANY,
@@ -25,6 +27,7 @@ from tenfold.chaos.selftest.specification import (
 
 KEY_BYTES_MAX = 1024
 TAGS_MAX = 10
+URL_S_MAX = 7 * 86_400
 INLINE_BYTES_MAX = 32 * 1024
 NULL = "null"
 """The id of a version that was written while versioning was off."""
@@ -200,10 +203,12 @@ class BlobsSpecification(Specification):
         meta: Record | None = None,
         if_changed: bool = False,
         if_fence: Fence = None,
+        progress: object = None,
     ) -> object:
         """`path` has the `data` and the modification `time` of a file whose name ends in .txt."""
         found = self._fenced(call, bucket, if_fence)
         old, data = self._object(call, found, key), path["data"]
+        _check_progress(call, len(data))
         if if_changed and old and (len(old.data or b""), old.file_time) == (len(data), path["time"]):
             return Fields(key=key, size=len(data), etag=old.etag)
         new = Version(data, call.start_timer(0), self._etag(data, "file"), content_type or "text/plain")
@@ -246,10 +251,11 @@ class BlobsSpecification(Specification):
         _match(self._object(call, found, key, version), if_etag)
         self._delete(found, key, version, call.start_timer(0))
 
-    def delete_list(self, call: Call, bucket: str, objects: Sequence[Record], *, if_fence: Fence = None) -> None:
-        """`delete` with a list of objects, which is not atomic."""
+    def delete_list(self, call: Call, bucket: str, objects: Sequence[Record | str], *, if_fence: Fence = None) -> None:
+        """`delete` with a list of objects or keys, which is not atomic."""
         for entry in objects:
-            self.delete(call, bucket, entry["key"], version=entry["version"], if_fence=if_fence)
+            key, version = (entry, "") if isinstance(entry, str) else (entry["key"], entry["version"])
+            self.delete(call, bucket, key, version=version, if_fence=if_fence)
 
     def delete_once(self, call: Call, bucket: str, key: str, token: str) -> None:
         """A request that is repeated with its token, as the retries of S3's SDKs are, has no second effect."""
@@ -305,11 +311,49 @@ class BlobsSpecification(Specification):
         return found and ANY
 
     def download_file(
-        self, call: Call, bucket: str, key: str, path: object, *, version: str = "", if_changed: bool = False
+        self,
+        call: Call,
+        bucket: str,
+        key: str,
+        path: Record | None,
+        *,
+        version: str = "",
+        if_changed: bool = False,
+        progress: object = None,
     ) -> object:
-        """The file did not exist before."""
+        """`path` has the file's `data` and modification `time` before the call, and the reply has them afterwards."""
         found = self._existing(call, bucket, key, version)
-        return {"object": _describe(key, found), "data": found.data, "time": found.file_time or ANY}
+        _check_progress(call, len(found.data or b""))
+        if if_changed and path and (len(path["data"]), path["time"]) == (_size(found), found.file_time):
+            return Fields(object=_describe(key, found), **path)
+        return Fields(object=_describe(key, found), data=found.data, time=found.file_time or ANY)
+
+    def presign(
+        self, call: Call, bucket: str, key: str, secret: str, *, method: str = "GET", expires: int = 3600
+    ) -> object:
+        """The URL has a Signature Version 4, made with the client's `secret`. The object need not exist."""
+        if not 0 < expires <= URL_S_MAX:
+            raise Refused("INVALID_ARGUMENT")
+        require(isinstance(call.reply, str), "no URL was returned")
+        url = urlsplit(call.reply)
+        query = dict(sorted(parse_qsl(url.query)))
+        require(url.path == quote(f"/{bucket}/{key}"), "the URL names another object")
+        require(query["X-Amz-Expires"] == str(expires), "the URL has another lifetime")
+        signature, scope = query.pop("X-Amz-Signature"), query["X-Amz-Credential"].partition("/")[2]
+        request = (
+            method,
+            url.path,
+            urlencode(query, quote_via=quote),
+            f"host:{url.netloc}\n",
+            "host",
+            "UNSIGNED-PAYLOAD",
+        )
+        request_hash = hashlib.sha256("\n".join(request).encode()).hexdigest()
+        digest = f"AWS4{secret}".encode()
+        for part in [*scope.split("/"), f"AWS4-HMAC-SHA256\n{query['X-Amz-Date']}\n{scope}\n{request_hash}"]:
+            digest = hmac.digest(digest, part.encode(), "sha256")
+        require(signature == digest.hex(), f"the signature is not valid for {method}")
+        return ANY
 
     def open(
         self, call: Call, bucket: str, key: str, mode: str = "rb", *, version: str = "", content_type: str = ""
@@ -328,6 +372,8 @@ class BlobsSpecification(Specification):
         data = self.peek(call, size)
         self.position += len(data)
         return data
+
+    blocks = read
 
     def scan(
         self,
@@ -542,6 +588,13 @@ def _not_found() -> Refused:
 def _message(**fields: object) -> Record:
     """A protobuf message leaves out its empty fields."""
     return {"type": ANY} | {name: value for name, value in fields.items() if value}
+
+
+def _check_progress(call: Call, size: int) -> None:
+    """The reply to a transfer lists the calls of `progress`. A skipped or empty one need not make any."""
+    if reports := call.reply.get("progress"):
+        require(all(0 <= done <= total == size for done, total in reports), f"the progress was not within {size} bytes")
+        require(reports[-1][0] == size, "the progress did not reach the end")
 
 
 def _select(versions: list[Version], version_id: str) -> Version | None:

@@ -3,6 +3,7 @@
 import itertools
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any
 
 from tenfold.chaos.selftest.history import Json
@@ -21,6 +22,7 @@ from tenfold.client.kv.results import (
     Delete,
     Get,
     Increment,
+    KvItem,
     Page,
     Put,
 )
@@ -30,6 +32,8 @@ from tenfold.cluster.errors import Compacted
 KEYS = ("a", "b", "c/é", "m/1", "n", "far/a")
 """Those that begin with `far/` are in a second shard."""
 NEAR_KEYS = KEYS[:-1]
+BINARY_KEYS = (b"m/\xfe\xff", b"m/\xff", b"m/\xff\x00", b"m/\xff\xff", b"m0")
+"""The end of a prefix, and the successor of a key, are easy to get wrong here."""
 VALUE = payload(128, 4096)
 TEXTS = ("7", "-7", "1.5", "x", "", str(2**63 - 1), str(-(2**63)), str(2**63))
 VERSIONS = ("current", "current", "absent", "outdated")
@@ -110,7 +114,7 @@ class Keys(FencedTable):
             case "put":
                 return Put(name, expand(value), ttl=ttl)
             case "increment":
-                return Increment(name, 1, ttl=ttl)
+                return Increment(name, 3 - len(value), ttl_ms=None if ttl is None else round(1000 * ttl))
         return Get(name) if kind == "get" else Delete(name)
 
     async def _scan(self, **options: Any) -> None:
@@ -136,6 +140,20 @@ class Keys(FencedTable):
     @operation(Role.FILLS, count=around(20, 100))
     async def put_many(self, count: int) -> None:
         await self._kv.batch([Put(self._key(f"m/{number}"), b"%d" % count) for number in range(count + 1)])
+
+    @operation(Role.FILLS, 0.7, prefix=range(len(BINARY_KEYS)), reverse=FLAG)
+    async def use_binary_keys(self, prefix: int, **options: Any) -> None:
+        kv, keys = self.client.kv, [self._key("").encode() + key for key in BINARY_KEYS]
+        names = [key.decode(errors="surrogateescape") for key in keys]
+
+        async def scan() -> object:
+            return [item async for item in kv.scan(prefix=keys[prefix], **options)]
+
+        for key, name in zip(keys, names, strict=True):
+            await self.check("put", kv.put(key, "é"), name, "é".encode())
+        await self.check("scan", scan(), prefix=names[prefix], **options)
+        await self.check("count", kv.count(keys[prefix]), names[prefix])
+        await self.check("delete_prefix", kv.delete_prefix(keys[prefix]), names[prefix])
 
     @operation(Role.CHANGES, 0.5, mistake=range(len(INVALID)))
     async def put_invalid(self, mistake: int) -> None:
@@ -234,10 +252,10 @@ class Keys(FencedTable):
 
         await (self.idempotent(call) if token else call())
 
-    @operation(Role.READS, 2, key=KEYS, consistency=Maybe(["lease", "stale"]))
+    @operation(Role.READS, 2, key=KEYS, consistency=Maybe(["lease", "stale", "eventual"]))
     async def get(self, key: str, **options: Any) -> None:
         await self._kv.get(self._key(key), **options)
-        await self._kv.get_many(list(map(self._key, KEYS)), **options)
+        await self._kv.get_many(list(map(self._key, (key, *KEYS))), **options)
 
     @operation(Role.READS, start=NEAR_KEYS, limit=Maybe([1, 3]), reverse=FLAG, keys_only=FLAG, consistency=CONSISTENCY)
     async def scan(self, start: str, **options: Any) -> None:
@@ -256,46 +274,104 @@ class Keys(FencedTable):
         await reply_of(self._kv.count(self.prefix, **options))
         await self._scan(prefix=self.prefix, **options)
 
-    @operation(Role.READS, 2, items=(1, 2, 30), position=recent, reverse=FLAG)
-    async def continue_scan(self, items: int, position: int = 0, **options: Any) -> None:
-        """The cursor may be an old one, or that of the other direction."""
-        options |= {"prefix": self.prefix, "cursor": count_back([None, *self._cursors], position)}
+    @operation(
+        Role.READS,
+        2,
+        items=(1, 2, 30),
+        position=recent,
+        start=Maybe(NEAR_KEYS[:2]),
+        reverse=FLAG,
+        keys_only=FLAG,
+        limit=Maybe([1, 3]),
+        parts=(1, 2),
+        loops=(False, True),
+    )
+    async def continue_scan(
+        self, items: int, position: int = 0, start: str = "", parts: int = 1, loops: bool = False, **options: Any
+    ) -> None:
+        """Read pages or leave loops, and resume from the cursor. The first may be old, or that of another scan."""
+        options |= {"start": self._key(start), "end": self.prefix + "~"} if start else {"prefix": self.prefix}
 
-        async def read_page() -> Page:
-            return await self.client.kv.scan(**options).page(items)
+        async def read_parts(cursor: str | None) -> Page:
+            scan = self.client.kv.scan(cursor=cursor, **options)
+            found: list[KvItem] = []
+            for part in range(1, parts + 1):
+                if not loops:
+                    found += (await scan.page(items)).items
+                    continue
+                async for item in scan:
+                    found.append(item)
+                    if len(found) == part * items:
+                        break
+            return Page(found, scan.cursor)
 
-        page = await self.check("scan", read_page(), items=items, **options)
-        self._cursors += [page.cursor] if page.cursor else []
+        cursor = count_back([None, *self._cursors], position)
+        for _ in range(2):
+            cursor = (
+                await self.check("scan", read_parts(cursor), items=parts * items, cursor=cursor, **options)
+            ).cursor
+            self._cursors += [cursor] if cursor else []
 
-    @operation(Role.CHANGES, 2, key=Maybe(NEAR_KEYS), position=recent, is_foreign=Maybe([False, False, True]))
-    async def continue_watch(self, key: str = "", position: int = 0, is_foreign: bool = False) -> None:
-        """Read the changes from the token of an earlier event, up to a new write. The token may be another watch's."""
+    @operation(
+        Role.CHANGES,
+        2,
+        key=Maybe(NEAR_KEYS),
+        position=recent,
+        is_foreign=Maybe([False, False, True]),
+        entries=Maybe(_entries(NEAR_KEYS, ["put", "put", "delete"])),
+        stops_after=Maybe([0, 1, 1, 2]),
+        is_replaced=FLAG,
+    )
+    async def continue_watch(
+        self,
+        key: str = "",
+        position: int = 0,
+        is_foreign: bool = False,
+        entries: Json = (),
+        stops_after: int | None = None,
+        is_replaced: bool = False,
+    ) -> None:
+        """Read the changes from an earlier token, up to a new write. The token may be another watch's.
+
+        The watch may stop after a few events, even within a batch. It then starts again, or a new one takes its token.
+        """
         watched: dict[str, Any] = {"key": self._key(key)} if key else {"prefix": self._key("")}
         tokens = self._watch_tokens.setdefault(key, [])
         usable = self._watch_tokens.get("", []) if is_foreign else tokens
-        watched["token"] = count_back(usable, position) if usable else None
+        token = count_back(usable, position) if usable else None
+        new_watch = partial(self.client.kv.watch, **watched)
+        watches = [new_watch(token=token)]
+        events: list[Json] = []
+
+        async def start() -> str:
+            with _unless_compacted():
+                await watches[-1].start()
+            return watches[-1].token
+
+        async def has_read_up_to(version: int, count: int | None = None) -> bool:
+            async for event in watches[-1]:
+                events.append({"token": event.token} | {name: getattr(event, name) for name in EVENT_FIELDS})
+                if (is_last := event.version == version and event.change == "put") or len(events) == count:
+                    return is_last
+            return True
 
         async def read_up_to(version: int) -> list[Json]:
-            events = []
             with _unless_compacted():
-                async for event in watch:
-                    events.append({"token": event.token} | {name: getattr(event, name) for name in EVENT_FIELDS})
-                    if event.version == version and event.change == "put":
-                        break
+                if stops_after == 0 or not await has_read_up_to(version, stops_after):
+                    await watches[-1].stop()
+                    watches.extend([new_watch(token=watches[-1].token)] if is_replaced else [])
+                    await has_read_up_to(version)
             return events
 
-        async def start() -> None:
-            with _unless_compacted():
-                await watch.start()
-
-        watch = self.client.kv.watch(**watched)
         try:
-            await self.check("start_watch", start(), **watched)
+            tokens.append(await self.check("start_watch", start(), token=token, **watched))
+            if entries:
+                await self.batch(entries)
             version = await self._kv.put(self._key(key or "watched"), b"")
-            events = await self.check("watch", read_up_to(version), **watched)
+            await self.check("watch", read_up_to(version), token=token, **watched)
         finally:
-            await watch.stop()
-        tokens += [event["token"] for event in events if event["change"] != "expire"]
+            await watches[-1].stop()
+        tokens += [event["token"] for event in events]
 
 
 @contextmanager

@@ -308,7 +308,7 @@ class KeysSpecification(Specification):
         if_fence: Fence = None,
         items: int | None = None,
     ) -> object:
-        """Return all items of a scan, or with `items` its first page. A cursor continues in the present keys."""
+        """Return all items of a scan, or the first `items` with a cursor. A cursor continues in the present keys."""
         scanned = {"prefix": prefix, "start": start, "end": end, "reverse": reverse}
         if cursor is not None and (cursor not in self.cursors or self.cursors[cursor][0] != scanned):
             raise Refused("INVALID_CURSOR")
@@ -320,7 +320,7 @@ class KeysSpecification(Specification):
         returned = writes[:limit][:items]
         found = [
             Fields(
-                key=write.key.encode(),
+                key=_to_bytes(write.key),
                 value=b"" if keys_only else write.value,
                 version=write.version,
                 ttl=_ttl(call, write),
@@ -341,15 +341,22 @@ class KeysSpecification(Specification):
 
     def start_watch(
         self, call: Call, key: str | None = None, *, prefix: str | None = None, token: str | None = None
-    ) -> None:
+    ) -> object:
+        """Return `Watch.token`, which so far stands for the start."""
         if token is not None and self.watch_tokens.get(token, [None])[0] != {"key": key, "prefix": prefix}:
             raise Refused("INVALID_CURSOR")
         self.watch_start = len(self.log) if token is None else self.watch_tokens[token][1]
+        require(isinstance(call.reply, str), "the watch has not started")
+        self.watch_tokens[call.reply] = {"key": key, "prefix": prefix}, self.watch_start
+        return ANY
 
     def watch(
         self, call: Call, key: str | None = None, *, prefix: str | None = None, token: str | None = None
     ) -> object:
-        """Return the events of one shard from where the watch has started, up to the latest write."""
+        """Return the events of one shard from where the watch has started, up to the latest write.
+
+        The reply is the same if the watch is stopped in between, and started again or resumed from its token.
+        """
         watched = {"key": key, "prefix": prefix}
         first = self.watch_start
         actual = list(call.reply) if isinstance(call.reply, list) else []
@@ -360,7 +367,8 @@ class KeysSpecification(Specification):
             if write.key != key and (prefix is None or not write.key.startswith(prefix)):
                 continue
             while actual and actual[0]["change"] == "expire":  # The sweep decides where an expiry stands.
-                name = actual.pop(0)["key"].decode()
+                self.watch_tokens[actual[0]["token"]] = watched, position
+                name = actual.pop(0)["key"].decode(errors="surrogateescape")
                 expired = unexpired.pop(name, None)
                 require(expired and expired.expiry and call.may_be_due(expired.expiry), f"{name} was not due to expire")
                 events.append(Fields(change="expire", value=b""))
@@ -373,7 +381,7 @@ class KeysSpecification(Specification):
             reported.append(write)
             change = "delete" if write.value is None else "put"
             events.append(
-                Fields(change=change, key=write.key.encode(), value=write.value or b"", version=write.version)
+                Fields(change=change, key=_to_bytes(write.key), value=write.value or b"", version=write.version)
             )
             if actual:
                 self.watch_tokens[actual.pop(0)["token"]] = watched, position + 1
@@ -412,8 +420,13 @@ class KeysSpecification(Specification):
 def _validate(*entries: Record) -> None:
     for entry in entries:
         seconds = _seconds(entry)
-        if not 0 < len(entry["key"].encode()) <= KEY_BYTES_MAX or not (seconds is None or 0 < seconds <= TTL_S_MAX):
+        if not 0 < len(_to_bytes(entry["key"])) <= KEY_BYTES_MAX or not (seconds is None or 0 < seconds <= TTL_S_MAX):
             raise Refused("INVALID_ARGUMENT")
+
+
+def _to_bytes(key: str) -> bytes:
+    """A key is any bytes. Here it is text, in which surrogates stand for the bytes that are not UTF-8."""
+    return key.encode(errors="surrogateescape")
 
 
 def _require_distinct(entries: Sequence[Record]) -> None:

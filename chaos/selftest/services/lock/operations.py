@@ -3,7 +3,7 @@
 import asyncio
 import itertools
 from collections.abc import AsyncGenerator, Awaitable
-from contextlib import AsyncExitStack, aclosing
+from contextlib import AsyncExitStack, aclosing, suppress
 from types import MappingProxyType
 from typing import Any, NamedTuple, cast
 
@@ -32,6 +32,8 @@ WAIT_S = 0.2
 WAIT_ENDS_S = 0.9
 """A later timeout may be that of a request, in an outage."""
 PERIOD_S = 1.0
+NOTICE_S = 10.0
+"""A holder must learn of a forced release if its shard has had one responsive leader for so long."""
 INVALID = ({"ttl": 0.05}, {"ttl": 86_401}, {"ttl": 1, "ttl_ms": 1000}, {"wait": 1, "wait_ms": 1})
 IN_BACKGROUND = (
     "in_background = lambda *names, **options: asyncio.ensure_future(client.lock.acquire(*names, **options))"
@@ -63,10 +65,7 @@ class Locks(SpecifiedTable):
     sequences = 12
     timed = ("abandon",)
     excluded = MappingProxyType(
-        {
-            "*.on_lost hold.cancel_on_lost": "A loss is reported in the background. The lock workload checks that.",
-            "wait_for_releases": "It sends nothing itself. The operations use it after a refusal or a cancellation.",
-        }
+        {"wait_for_releases": "It sends nothing itself. The operations use it after a refusal or a cancellation."}
     )
 
     def __init__(self, *arguments: Any) -> None:
@@ -75,7 +74,9 @@ class Locks(SpecifiedTable):
         self._counter = self._tag + "counter"
         self._serials = itertools.count(1)
         self._handles: list[Handle] = []
+        self._notices: list[Held] = []  # the arguments of the functions of `when_lost`
         self._sessions: list[LockSession] = []
+        self._lost_sessions: list[str] = []  # the reasons
         self._waiters: dict[str, Waiter] = {}  # by owner
 
     def shards(self) -> set[int]:
@@ -95,15 +96,6 @@ class Locks(SpecifiedTable):
                         raise Incomparable(f"a wait has ended in the background: {error}")
 
         return await super().check(name, unless_a_waiter_has_failed(), *positional, **keywords)
-
-    async def _within[T](self, seconds: float, action: Awaitable[T]) -> T:
-        """Await an action, which may have renewed a lease or have hidden an error if it takes longer."""
-        ends_s = self.side.leaders.now_s() + seconds
-        try:
-            return await action
-        finally:
-            if self.side.leaders.now_s() > ends_s:
-                raise Incomparable(f"a call has taken more than {seconds:.1f} s")
 
     def _how(
         self,
@@ -134,7 +126,14 @@ class Locks(SpecifiedTable):
                 return "timed out"
             raise
         self._handles.append(Handle(metadata, held))
+        held.when_lost(self._notices.append)
         return held.tokens
+
+    async def _inspect(self, handle: Handle) -> None:
+        async def read() -> object:
+            return _state_of(handle.held, self._notices)
+
+        await self.check("inspect", read(), handle.metadata)
 
     def _grant(self, position: int) -> tuple[str, int, Handle]:
         handle = count_back(self._handles, position)
@@ -153,6 +152,8 @@ class Locks(SpecifiedTable):
     async def contents(self) -> None:
         await self._locks.list(self._tag)
         await self.check("read_counter", self.client.kv.get(self._counter))
+        for handle in self._handles[-3:]:
+            await self._inspect(handle)
 
     async def remove(self) -> None:
         for owner in list(self._waiters):
@@ -204,7 +205,7 @@ class Locks(SpecifiedTable):
             return held
 
         await self.check(
-            "acquire", self._within(seconds / 3, self._keep(how.metadata, acquire())), names, how=how, ttl=seconds
+            "acquire", self.within(seconds / 3, self._keep(how.metadata, acquire())), names, how=how, ttl=seconds
         )
         await self.check("abandon", asyncio.sleep(0), how.metadata)
 
@@ -218,8 +219,17 @@ class Locks(SpecifiedTable):
         reentrant=FLAG,
         is_separate=FLAG,
         is_lost=FLAG,
+        raises=FLAG,
     )
-    async def hold(self, locks: str, is_separate: bool = False, is_lost: bool = False, **options: Any) -> None:
+    async def hold(
+        self, locks: str, is_separate: bool = False, is_lost: bool = False, raises: bool = False, **options: Any
+    ) -> None:
+        async def leave() -> None:
+            with suppress(InterruptedError):
+                async with block:
+                    if raises:
+                        raise InterruptedError
+
         how, names = self._how(**options), [self._tag + lock for lock in locks]
         arguments: dict[str, Any] = how._asdict() if is_separate else {"how": how}
         if is_separate:
@@ -232,7 +242,53 @@ class Locks(SpecifiedTable):
         if is_lost:
             await self.finish_waiting()
             await self._locks.force_release(names[-1])
-        await self.check("leave", self._within(WAITED_OUT_S, block.aclose()), how.metadata)
+        await self.check("leave", self.within(WAITED_OUT_S, leave()), how.metadata, raises=raises)
+
+    @operation(Role.CHANGES, locks=("d", "de"), mode=MODES, delay=DELAY, expires=(False, True), cancels=(False, True))
+    async def lose(self, locks: str, expires: bool, cancels: bool, **options: Any) -> None:
+        """A block runs until its lease has run out, or one of its locks is taken away."""
+        how, names = self._how(**options), [self._tag + lock for lock in locks]
+        arguments: dict[str, Any] = {"how": how, "ttl": SHORT_TTLS_S[0] if expires else LONG_S, "wait": "never"}
+        entered: asyncio.Future[Held] = asyncio.Future()
+        notices: list[Held] = []
+        leaders, began_s = self.side.leaders, self.side.leaders.now_s()
+
+        async def run_block() -> None:
+            hold = self.side.client.lock.hold(names, on_lost=notices.append, cancel_on_lost=cancels, **arguments)
+            async with hold as held:
+                if expires:
+                    await held.renew_and_let_expire()
+                entered.set_result(held)
+                await (asyncio.Event() if cancels else held.lost).wait()
+
+        async def enter() -> Held:
+            await asyncio.wait([entered, block], return_when=asyncio.FIRST_COMPLETED)
+            if not entered.done():
+                await block
+            return entered.result()
+
+        async def wait_for_end() -> object:
+            due_s = leaders.now_s() + NOTICE_S
+            while not (await asyncio.wait([block], timeout=1))[0]:
+                if leaders.has_kept_leaders(self.shards(), began_s, due_s):
+                    return {"ending": "none"} | _state_of(entered.result(), notices)
+            ending = "cancelled" if block.cancelled() else await reply_of(block)
+            return {"ending": ending} | _state_of(entered.result(), notices)
+
+        self.calls.add(f"pass  # A block of hold({names}, ttl={arguments['ttl']}, cancel_on_lost={cancels}) begins.")
+        block = asyncio.ensure_future(run_block())
+        try:
+            entering = self.within(min(WAITED_OUT_S, arguments["ttl"] / 3), self._keep(how.metadata, enter()))
+            await self.check("hold", entering, names, **arguments)
+            await self._inspect(self._handles[-1])
+            if not expires:
+                await self._locks.force_release(names[-1])
+            await self.check("notice_loss", self.within(WAITED_OUT_S, wait_for_end()), how.metadata)
+            self._handles.pop()
+        finally:
+            block.cancel()
+            await asyncio.gather(block, return_exceptions=True)
+        await self._locks.list(self._tag)
 
     @operation(Role.FILLS, lock=LOCKS, value=METADATA)
     async def campaign(self, lock: str, value: str) -> None:
@@ -256,7 +312,7 @@ class Locks(SpecifiedTable):
             return None
 
         for _ in range(2):
-            await self.check("run_once_every", self._within(2 * PERIOD_S, run()), name, None, every=PERIOD_S)
+            await self.check("run_once_every", self.within(2 * PERIOD_S, run()), name, None, every=PERIOD_S)
 
     @operation(
         Role.FILLS,
@@ -273,7 +329,7 @@ class Locks(SpecifiedTable):
         if begins or not self._sessions:
             lifetime = begins or {"ttl": LONG_S}
             await self.check("session", asyncio.sleep(0), len(self._sessions), **lifetime)
-            self._sessions.append(self.side.client.lock.session(**lifetime))
+            self._sessions.append(self.side.client.lock.session(**lifetime, on_lost=self._lost_sessions.append))
             self.calls.add(f"session{len(self._sessions) - 1} = client.lock.session(ttl={LONG_S})")
         number = count_back(range(len(self._sessions)), position)
         how, names = self._how("shared", owner), [self._tag + lock for lock in locks]
@@ -289,11 +345,24 @@ class Locks(SpecifiedTable):
     def _session(self, number: int) -> LockSession:
         return self.calls.follow(self._sessions[number], f"session{number}")
 
-    @operation(Role.DRAINS, position=recent)
-    async def end_session(self, position: int) -> None:
-        if self._sessions:
-            number = count_back(range(len(self._sessions)), position)
-            await self.check("end_session", self._within(WAITED_OUT_S, self._session(number).end()), number)
+    @operation(Role.DRAINS, position=recent, renews=FLAG, is_block=(False, True), is_lost=(False, True))
+    async def end_session(
+        self, position: int, renews: bool = False, is_block: bool = False, is_lost: bool = False
+    ) -> None:
+        if is_lost or not self._sessions:
+            await reply_of(self.acquire_in_session("s", OWNERS[0], position))
+        if is_lost:
+            await self.force_release("s")
+        number = count_back(range(len(self._sessions)), position)
+
+        async def end() -> object:
+            session = self._session(number)
+            await (session.__aexit__(None, None, None) if is_block else session.end())
+            return self._lost_sessions
+
+        if renews:
+            await reply_of(self.check("renew_session", self._session(number).renew(), number))
+        await self.check("end_session", self.within(WAITED_OUT_S, end()), number, is_block=is_block)
 
     @operation(Role.FILLS, 6, lock=LOCKS, mode=MODES, owner=OWNERS, permits=PERMITS)
     async def start_waiting(self, lock: str, owner: str, **options: Any) -> None:
@@ -378,6 +447,7 @@ class Locks(SpecifiedTable):
         if self._handles:
             metadata, held = count_back(self._handles, position)
             await self.check("renew", self.client.lock.renew(held), metadata)
+            await self._inspect(Handle(metadata, held))
 
     @operation(Role.CHANGES, 2, position=recent, lifetime=({"ttl": 2.0}, {"ttl_ms": 6000}, {"ttl": LONG_S}))
     async def renew_token(self, position: int, lifetime: dict[str, Any]) -> None:
@@ -391,16 +461,18 @@ class Locks(SpecifiedTable):
         if self._handles:
             name, token, _ = self._grant(position)
             await (self._locks.force_release if is_forced else self._locks.release_token)(name, token)
+            await self.use_fence(position, passes_held=True)  # A group may have kept its other locks.
 
     @operation(Role.DRAINS, 2, lock=LOCKS)
     async def force_release(self, lock: str) -> None:
         await self.finish_waiting()
         await self._locks.force_release(self._tag + lock)
 
-    @operation(Role.CHANGES, 4, position=recent, only_reads=FLAG)
-    async def use_fence(self, position: int, only_reads: bool = False) -> None:
+    @operation(Role.CHANGES, 4, position=recent, only_reads=FLAG, passes_held=FLAG)
+    async def use_fence(self, position: int, only_reads: bool = False, passes_held: bool = False) -> None:
         if self._handles:
-            fence = self._grant(position)[:2]
+            name, token, handle = self._grant(position)
+            fence = handle.held if passes_held else (name, token)
             if only_reads:
                 await self.check("read_counter", self.client.kv.get(self._counter, if_fence=fence), if_fence=fence)
             else:
@@ -427,6 +499,10 @@ class Locks(SpecifiedTable):
             holder = (await self.check("watch", anext(changes), name)).holder
             if holder and await self._locks.force_release(name, holder.token):
                 await self.check("next_change", anext(changes), name, holder.token)
+
+
+def _state_of(held: Held, notices: list[Held]) -> dict[str, object]:
+    return {"lost": bool(held.lost), "remaining_s": held.remaining_s, "notices": notices.count(held)}
 
 
 TABLES = (Locks,)

@@ -8,10 +8,12 @@ which here also stands for the `Held` that the request returns. The workload's c
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
+from itertools import batched
 from typing import Any
 
 from tenfold.chaos.selftest.specification import (
     ANY,
+    ROUNDING_S,
     Between,
     Call,
     Chosen,
@@ -28,6 +30,8 @@ TTL_S_MIN = 0.1
 TTL_S_MAX = 86_400
 DELAY_S_MAX = 60
 CAPACITY_MAX = 1024
+TRUSTED_SHARE = 0.9
+"""A holder relies on each renewal for this share of the TTL."""
 
 Record = dict[str, Any]
 
@@ -36,6 +40,8 @@ Record = dict[str, Any]
 class Lease:
     ttl: float
     timer: Timer
+    trust: Timer  # It ends when the holder considers the lease lost.
+    has_lost_a_lock: bool = False
     is_tended: bool = False  # A session and a waiting client also renew their leases in passing.
 
     def extend(self, call: Call, seconds: float) -> None:
@@ -112,6 +118,8 @@ class Lock:
     def remove(self, claims: Sequence[Claim], cause: str) -> bool:
         self.holders = [claim for claim in self.holders if claim not in claims]
         self.waiters = [claim for claim in self.waiters if claim not in claims]
+        for claim in claims:
+            claim.lease.has_lost_a_lock |= cause != "released"
         self.causes += [cause] if claims and cause not in self.causes else []
         self.serve_waiters()
         return bool(claims)
@@ -204,8 +212,10 @@ class LocksSpecification(Specification):
         reentrant: bool = False,
         delay: float = 0,
         how: Record | None = None,
+        on_lost: object = None,
+        cancel_on_lost: bool = False,
     ) -> object:
-        """Enter the block. `leave` is its end."""
+        """Enter the block. It ends with `leave`, or with `notice_loss`."""
         options = how or {"delay_ms": 1000 * delay, **locals()}
         return self._take(call, _claims(names, _new_lease(call, ttl), options), waits=wait != "never")
 
@@ -288,7 +298,21 @@ class LocksSpecification(Specification):
         claims = self.in_use.get(held)
         if not claims or (not all(map(self._holds, claims)) and call.may()):
             raise Refused("LEASE_LOST", type="LeaseLost")
-        claims[0].lease.extend(call, claims[0].lease.ttl)
+        lease = claims[0].lease
+        lease.extend(call, lease.ttl)
+        lease.trust = call.start_timer(TRUSTED_SHARE * lease.ttl)
+
+    def inspect(self, call: Call, held: bytes) -> object:
+        """Return `lost`, `remaining_s`, and the number of `notices` that a function of `when_lost` has had."""
+        self._advance(call)
+        if not (claims := self.in_use.get(held)):
+            return Fields(remaining_s=0, notices=Between(0, 1))
+        lease = claims[0].lease
+        if call.reply["lost"] and (call.may_be_due(lease.trust) or not all(map(self._holds, claims))):
+            return Fields(remaining_s=0, notices=Between(0, 1))
+        used_s = 0 if lease.is_tended else (call.start_s - lease.trust.end_s) * call.clock_ratio
+        remaining_s = Between(call.time_left(lease.trust).lowest, lease.trust.seconds - used_s + ROUNDING_S)
+        return {"lost": False, "remaining_s": remaining_s, "notices": 0}
 
     def abandon(self, call: Call, held: bytes) -> None:
         """The locks stay held until the lease expires."""
@@ -313,11 +337,19 @@ class LocksSpecification(Specification):
     def resign(self, call: Call, held: bytes) -> object:
         return self.release(call, held)
 
-    def leave(self, call: Call, held: bytes) -> None:
-        """The end of a block of `hold` reports a lost lock."""
+    def leave(self, call: Call, held: bytes, *, raises: bool = False) -> None:
+        """The end of a block of `hold` reports a lost lock, unless the block itself raises."""
         _, lost = self._give_up(call, held)
-        if lost:
+        if lost and not raises:
             raise Refused("LEASE_LOST", type="LeaseLost")
+
+    def notice_loss(self, call: Call, held: bytes) -> object:
+        """A block waits for `held.lost`, or is cancelled by `cancel_on_lost`. Either way, `on_lost` is called once."""
+        if call.may_be_due(self.in_use[held][0].lease.trust):
+            self.abandon(call, held)
+        else:
+            require(self._give_up(call, held)[1], "a lock that was still held was reported as lost")
+        return {"ending": "error LEASE_LOST", "lost": True, "remaining_s": 0, "notices": 1}
 
     def confirm(self, call: Call, held: bytes, names: Sequence[str]) -> object:
         """Increment the counter and release one lock, or do neither. Reentrant holders keep the lock."""
@@ -332,21 +364,36 @@ class LocksSpecification(Specification):
 
     # Sessions
 
-    def session(self, call: Call, session: int, *, ttl: float | None = None, ttl_ms: int | None = None) -> None:
+    def session(
+        self, call: Call, session: int, *, ttl: float | None = None, ttl_ms: int | None = None, on_lost: object = None
+    ) -> None:
         self.sessions[session] = _new_lease(call, ttl, ttl_ms)
         self.sessions[session].is_tended = True
 
-    def acquire_in_session(self, call: Call, session: int, names: Sequence[str], *, how: Record) -> object:
+    def _session(self, session: int) -> Lease:
         if session not in self.sessions:
             raise Refused("LEASE_LOST", type="LeaseLost")
-        return self._take(call, _claims(names, self.sessions[session], how), waits=False)
+        return self.sessions[session]
 
-    def end_session(self, call: Call, session: int) -> None:
+    def acquire_in_session(self, call: Call, session: int, names: Sequence[str], *, how: Record) -> object:
+        return self._take(call, _claims(names, self._session(session), how), waits=False)
+
+    def renew_session(self, call: Call, session: int) -> None:
+        lease = self._session(session)
+        lease.trust = call.start_timer(TRUSTED_SHARE * lease.ttl)
+
+    def end_session(self, call: Call, session: int, *, is_block: bool = False) -> object:
+        """Return the calls of `on_lost`, which only the loss of the whole lease causes. A block reports any loss."""
         self._advance(call)
         lease = self.sessions.pop(session, None)
+        own = [claim for claims in self.in_use.values() for claim in claims if claim.lease is lease]
+        was_lost = not all(map(self._holds, own))
         self.in_use = {held: claims for held, claims in self.in_use.items() if claims[0].lease is not lease}
         for lock in self.locks.values():
             lock.remove([claim for claim in lock.holders if claim.lease is lease], "released")
+        if is_block and (was_lost or ((lease is None or lease.has_lost_a_lock) and call.may())):
+            raise Refused("LEASE_LOST", type="LeaseLost")
+        return []
 
     # Using a token, from any process
 
@@ -381,10 +428,11 @@ class LocksSpecification(Specification):
         return lock.remove(lock.holders, "revoked") or was_delayed
 
     def read_counter(self, call: Call, *, if_fence: Sequence[Any] | None = None) -> object:
-        """The lock's own shard accepts only the token of a current holder."""
+        """The lock's own shard accepts only the token of a current holder. A group needs one for each lock."""
         self._advance(call)
-        if if_fence and not any(one.lease.is_live(call) for one in self.locks[if_fence[0]].held_with(if_fence[1])):
-            raise Refused("STALE_TOKEN", type="StaleToken")
+        for name, token in batched(if_fence or (), 2, strict=True):
+            if not any(claim.lease.is_live(call) for claim in self.locks[name].held_with(token)):
+                raise Refused("STALE_TOKEN", type="StaleToken")
         return Fields(value=b"%d" % self.counter) if self.counter else None
 
     def increment(self, call: Call, *, if_fence: Sequence[Any]) -> object:
@@ -451,7 +499,7 @@ def _new_lease(call: Call, ttl: float | None, ttl_ms: int | None = None) -> Leas
     _refuse_if(ttl is not None and ttl_ms is not None)
     seconds = ttl_ms / 1000 if ttl_ms is not None else 10 if ttl is None else ttl
     _refuse_if(not TTL_S_MIN <= seconds <= TTL_S_MAX)
-    return Lease(seconds, call.start_timer(seconds))
+    return Lease(seconds, call.start_timer(seconds), call.start_timer(TRUSTED_SHARE * seconds))
 
 
 def _claims(names: Sequence[str], lease: Lease, how: Record) -> list[Claim]:

@@ -2,20 +2,33 @@
 
 import asyncio
 import itertools
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from types import MappingProxyType
 from typing import Any, ClassVar
 
 from tenfold.chaos.selftest.history import Json
 from tenfold.chaos.selftest.sequences.conformance import to_plain
-from tenfold.chaos.selftest.sequences.dice import FLAG, Maybe, around, count_back, expand, payload, recent
+from tenfold.chaos.selftest.sequences.dice import (
+    FLAG,
+    Dice,
+    Maybe,
+    around,
+    as_date,
+    count_back,
+    expand,
+    payload,
+    recent,
+)
+from tenfold.chaos.selftest.sequences.sequence import WAITED_OUT_S
 from tenfold.chaos.selftest.sequences.specified_table import SHORT_TIMERS_S, SpecifiedTable
 from tenfold.chaos.selftest.sequences.table import LONG_S, Role, operation, replies_of, reply_of, with_true_clocks
 from tenfold.chaos.selftest.services.queue.specification import QueuesSpecification
 from tenfold.client.client import Client
+from tenfold.client.core.deliveries import Delivery, peek_item
 from tenfold.client.lock.held import Held
 from tenfold.client.queue import Message, PeekedMessage
+from tenfold.client.queue.in_flight import RELEASE_DEADLINE_S
 from tenfold.client.queue.peek import PEEK_COUNT_MAX
 from tenfold.cluster.errors import TenfoldError
 
@@ -28,9 +41,24 @@ COUNT = around(10, 100, 260, 1000)  # the batches of a redrive, a receive and a 
 PART_MESSAGES_MAX = 1000
 GROUPS = ("g", "h", "i")
 PRIORITY = Maybe(range(10))
-ATTRIBUTES = Maybe([{"kind": "resize", "size": 17}])
+ATTRIBUTES = Maybe([{"kind": "resize", "size": 17}, {"name": "é", "digits": "17", "share": -0.5, "none": 0}])
 FENCE = Maybe(["current", "outdated"])
 INVALID_SENDS = ({"priority": 10}, {"at": 1, "delay": 1}, {"attributes": dict.fromkeys("abcdefghijk", 1)})
+OUTCOMES = ("processed", "processed", "raises", "unfinished", "released")
+IDLE_S = 0.05
+JOB_S = 0.01
+RELEASED_S = 0.6 * RELEASE_DEADLINE_S
+"""A consumer that takes longer may have given up a release without an error."""
+
+
+def _draw_outcomes(dice: Dice) -> Json:
+    """Only the last delivery may stay unentered, because the consumer would release it after a while."""
+    return [*dice.choices(OUTCOMES, k=dice.randrange(4)), dice.choice([*OUTCOMES, "not entered"])]
+
+
+def _draw_jobs(dice: Dice) -> Json:
+    """Return how often each job of each group fails."""
+    return {group: dice.choices((0, 0, 0, 1, 2), k=dice.randint(1, 3)) for group in GROUPS[:2]}
 
 
 async def advance_shard_time(client: Client, tag: str) -> None:
@@ -116,12 +144,17 @@ class QueueTable(SpecifiedTable):
     async def _read_keys(self, *keys: str) -> None:
         await self.check("values", self.client.kv.get_many(keys), keys)
 
-    async def _receive(self, queue: str, dead_letters: str = "", **options: Any) -> Sequence[Message]:
-        """The manual leaves open which dead letters a receive comes across, so the check looks at where they are."""
+    async def _receive(
+        self, queue: str, dead_letters: str = "", take: Callable[[], Awaitable[Any]] | None = None, **options: Any
+    ) -> Sequence[Message]:
+        """The manual leaves open which dead letters a receive comes across, so the check looks at where they are.
+
+        `take` replaces the call with one that has the same effect.
+        """
         messages: list[Message] = []
 
         async def receive() -> Json:
-            reply = await self.client.queue.receive(queue, **options)
+            reply = await (take() if take else self.client.queue.receive(queue, **options))
             messages.extend([reply] if isinstance(reply, Message) else reply or [])
             dead = []
             if dead_letters:
@@ -135,8 +168,12 @@ class QueueTable(SpecifiedTable):
 
     async def _drain(self, queue: str, dead_letters: str = "") -> None:
         while messages := await self._receive(queue, dead_letters, count=1000, visibility=LONG_S):
-            bodies = [message.body for message in messages]
-            await self.check("ack_together", replies_of(map(self.client.queue.ack, messages)), queue, bodies)
+            acks: Awaitable[object]
+            if self.number % 2:
+                acks = self.within(WAITED_OUT_S, self.client.queue.ack_all(messages))
+            else:
+                acks = replies_of(map(self.client.queue.ack, messages))
+            await self.check("ack_together", acks, queue, [message.body for message in messages])
 
 
 class Queues(QueueTable):
@@ -147,11 +184,7 @@ class Queues(QueueTable):
     emptying = "drain"
     timed = ("delay_message", "abandon_message", "postpone_message", "expire_messages")
     excluded = MappingProxyType(
-        {
-            "consume": "It hides the errors of the `receive`, `extend` and `ack` that it calls. A journey checks it.",
-            "ack_all": "It hides its errors. Concurrent calls of `ack` send the same batches.",
-            "raw_states wait_for_message run.shard": "It is a low-level part of `state`, `receive` or the routing.",
-        }
+        {"raw_states wait_for_message run.shard": "It is a low-level part of `state`, `receive` or the routing."}
     )
 
     def __init__(self, *arguments: Any) -> None:
@@ -204,7 +237,8 @@ class Queues(QueueTable):
         while fence and len(self._tokens) < 2:
             self._tokens.append(await self.check("pass_lock_on", self._pass_lock_on()))
         if fence:
-            options["if_fence"] = self._lock, self._tokens[-1 if fence == "current" else -2]
+            pair = self._lock, self._tokens[-1 if fence == "current" else -2]
+            options["if_fence"] = self._held if fence == "current" and "group" in options else pair
         if self._is_fifo and options.get("priority") != 9:  # A FIFO queue refuses it.
             options.pop("priority", None)
         return options
@@ -286,13 +320,21 @@ class Queues(QueueTable):
         bodies = [self._body(body) for _ in range(min(max(1, count), PART_MESSAGES_MAX))]
         await self._queues.send_many(self._jobs, bodies, **await self._options(**options))
 
-    @operation(Role.FILLS, 1, with_true_clocks, body=SMALL_BODY, seconds=(-LONG_S, 0.3, 3.0, LONG_S), is_list=FLAG)
-    async def send_for_date(self, body: str, seconds: float, is_list: bool = False) -> None:
+    @operation(
+        Role.FILLS,
+        1,
+        with_true_clocks,
+        body=SMALL_BODY,
+        seconds=(-LONG_S, 0.3, 3.0, LONG_S),
+        is_list=FLAG,
+        is_date=FLAG,
+    )
+    async def send_for_date(self, body: str, seconds: float, is_list: bool = False, is_date: bool = False) -> None:
         name, data = ("send_many", [self._body(body)]) if is_list else ("send", self._body(body))
 
         async def send() -> object:
             date = self.side.client.txn.context.clock.wall_ms() / 1000 + seconds
-            return await getattr(self.client.queue, name)(self._jobs, data, at=date)
+            return await getattr(self.client.queue, name)(self._jobs, data, at=as_date(date) if is_date else date)
 
         await self.check(name, send(), self._jobs, data, at=seconds)
 
@@ -303,7 +345,7 @@ class Queues(QueueTable):
         await self._queues.peek(self._jobs, count=PEEK_COUNT_MAX + 1)
 
     @operation(
-        Role.DRAINS, 10, queue=QUEUES, visibility=Maybe(TIMERS), count=Maybe([2, 10, 300]), wait=Maybe([0.01, 0.01, 3])
+        Role.DRAINS, 8, queue=QUEUES, visibility=Maybe(TIMERS), count=Maybe([2, 10, 300]), wait=Maybe([0.01, 0.01, 3])
     )
     async def receive(self, queue: str, **options: Any) -> Sequence[Message]:
         return await self._receive(self.prefix + queue, self._dead_letters_of(queue), **options)
@@ -380,6 +422,92 @@ class Queues(QueueTable):
         if self._receipts:
             await self._acknowledge(self._receipt(position), put, send)
 
+    @operation(Role.DRAINS, 2, positions=lambda dice: [recent(dice) for _ in range(dice.randrange(6))])
+    async def ack_all(self, positions: list[int]) -> None:
+        """The receipts may be outdated, repeated, or of both queues."""
+        messages = [self._receipt(position) for position in positions if self._receipts]
+        await self.check("ack_all", self.within(WAITED_OUT_S, self.client.queue.ack_all(messages)), messages)
+        await self._peek(self._jobs, count=PEEK_COUNT_MAX)
+
+    @operation(Role.DRAINS, 3, outcomes=_draw_outcomes, group=GROUPS)
+    async def take_deliveries(self, outcomes: list[str], group: str) -> None:
+        """Take a delivery for each outcome, and end their blocks in reverse order. A FIFO group allows only one."""
+        outcomes = outcomes[-1:] if self._is_fifo else outcomes
+        await reply_of(self._queues.send_many(self._jobs, [self._body("0B#") for _ in outcomes], group=group, delay=0))
+        consumer = self.side.client.queue.consume(self._jobs, visibility=LONG_S, idle=IDLE_S)
+        self.calls.add(f"pass  # A loop over `consume` takes deliveries, which end as {outcomes}.")
+        loop = aiter(consumer)
+        deliveries: list[Delivery[Message]] = []
+
+        async def take() -> object:
+            if (delivery := await self.within(WAITED_OUT_S, anext(loop, None))) is not None:
+                if outcomes[len(deliveries)] != "not entered":
+                    delivery.__enter__()
+                deliveries.append(delivery)
+            return peek_item(delivery)
+
+        async def settle() -> None:
+            for delivery, outcome in reversed(list(zip(deliveries, outcomes, strict=False))):
+                if outcome in ("processed", "released", "raises"):
+                    delivery.__exit__(InterruptedError if outcome == "raises" else None)
+            await consumer.close()
+
+        self.has_lost_track = True  # After any failure, the consumer releases its messages.
+        try:
+            for _ in outcomes:
+                if not await self._receive(self._jobs, self._dead_letters_of("jobs"), take, visibility=LONG_S):
+                    break
+            taken = list(zip(map(peek_item, deliveries), outcomes, strict=False))
+            for message in (message for message, outcome in taken if outcome == "released"):
+                await self.checked(self.side.client.queue).release(message, delay=2.0)
+            await self.check("settle", self.within(RELEASED_S, settle()), taken)
+        finally:
+            await consumer.close()
+        self.has_lost_track = False
+        await self._peek(self._jobs, count=PEEK_COUNT_MAX)
+
+    @operation(Role.CHANGES, 1.5, jobs=_draw_jobs, concurrency=(1, 2, 5), has_handler=(False, True))
+    async def consume(self, jobs: dict[str, list[int]], concurrency: int, has_handler: bool) -> None:
+        """Process a new queue. A handler fails by releasing its message, because an exception would be logged."""
+        queue = self._results + "-work"
+        failures: dict[bytes, int] = {}
+        await self._queues.create(
+            queue, fifo=self._is_fifo, visibility=LONG_S, max_receives=2, dead_letters=self._results
+        )
+        for group, counts in jobs.items():
+            batch = {self._body("0B#"): count for count in counts}
+            await self._queues.send_many(queue, list(batch), group=group)
+            failures |= batch
+        events: list[tuple[str, Message]] = []
+
+        async def succeeds(message: Message) -> bool:
+            events.append(("starts", message))
+            await asyncio.sleep(JOB_S)
+            failures[message.body] -= 1
+            events.append(("processed" if failures[message.body] < 0 else "fails", message))
+            return failures[message.body] < 0
+
+        async def handle(message: Message) -> None:
+            if not await succeeds(message):
+                with suppress(TenfoldError):
+                    await self.client.queue.release(message)
+
+        async def consume() -> object:
+            if has_handler:
+                await self.client.queue.consume(queue, handle, concurrency=concurrency, idle=IDLE_S)
+            else:
+                async for delivery in self.client.queue.consume(queue, concurrency=concurrency, idle=IDLE_S):
+                    with suppress(InterruptedError), delivery as message:
+                        if not await succeeds(message):
+                            raise InterruptedError
+            await deliver_outbox(self.side.client, queue)
+            return events
+
+        await self.check("consume", self.within(RELEASED_S, consume()), queue, concurrency=concurrency)
+        await self._queues.state(queue)
+        await self._peek(self._results, count=PEEK_COUNT_MAX)
+        await self._queues.drop(queue)
+
     @operation(Role.CHANGES, 5, position=recent, delay=Maybe(TIMERS), tried=Maybe([False]))
     async def release(self, position: int, **options: Any) -> None:
         if self._receipts:
@@ -451,10 +579,20 @@ class PartitionedQueues(QueueTable):
         await self._queues.change(self._jobs, **settings)
 
     @operation(
-        Role.FILLS, 10, body=BODY, group=lambda dice: dice.choice("ghijk"), dedup_id=Maybe("abcd"), delay=Maybe(TIMERS)
+        Role.FILLS,
+        10,
+        body=BODY,
+        group=lambda dice: dice.choice(["", *"ghijk"]),
+        dedup_id=Maybe("abcd"),
+        delay=Maybe(TIMERS),
+        count=Maybe([3]),
     )
-    async def send(self, body: str, **options: Any) -> None:
-        await self._queues.send(self._jobs, self._body(body), **options)
+    async def send(self, body: str, group: str, count: int = 0, **options: Any) -> None:
+        options["group"] = group or ("g" if self.number % 2 == 0 else "")  # A FIFO queue orders only groups.
+        if count and "dedup_id" not in options:
+            await self._queues.send_many(self._jobs, [self._body(body) for _ in range(count)], **options)
+        else:
+            await self._queues.send(self._jobs, self._body(body), **options)
 
     @operation(Role.DRAINS, 4, visibility=TIMERS, count=Maybe([3]), settles=Maybe(["ack", "release", "extend"]))
     async def receive(self, settles: str = "", **options: Any) -> None:

@@ -1,7 +1,7 @@
 """The specification of queues: which replies docs/services/queues.md and the Python reference allow.
 
 `selftest/specification.py` explains the vocabulary. The state covers the queues of one client that makes one call at a
-time, and that gives each message a body of its own. The workload's checker covers concurrent consumers.
+time, and that gives each message a body of its own. The workload's checker covers competing consumers.
 """
 
 import math
@@ -389,12 +389,17 @@ class QueuesSpecification(Specification):
         self._delete(message, found)
         return True
 
+    def ack_all(self, call: Call, messages: Sequence[Record]) -> None:
+        """An outdated receipt is ignored, and does not affect the others."""
+        for message in messages:
+            self.ack(call, message)
+
     def ack_together(self, call: Call, name: str, bodies: Sequence[bytes]) -> object:
-        """Concurrent calls of `ack` for messages that are in flight. The client sends them in batches."""
+        """Acknowledge many messages that are in flight, by concurrent calls of `ack`, or silently by `ack_all`."""
         queue, acknowledged = self._queue(call, name), set(bodies)
         retained = {one.body for one in queue.messages if not (one.expiry and call.may_be_due(one.expiry))}
         queue.messages = [message for message in queue.messages if message.body not in acknowledged]
-        return [True if body in retained else ANY for body in bodies]
+        return call.reply and [True if body in retained else ANY for body in bodies]
 
     def extend(self, call: Call, message: Record, *, seconds: float = 30) -> object:
         """As after a receive, a backoff follows."""
@@ -422,6 +427,59 @@ class QueuesSpecification(Specification):
                 self.keys.pop(arguments[0], None)
             else:
                 getattr(self, kind)(call, *arguments, **options)
+
+    # Consumers. A journey checks that they keep extending the visibility timeout.
+
+    def settle(self, call: Call, deliveries: Sequence[tuple[Record, str]]) -> None:
+        """End the blocks of a loop's deliveries, and close the consumer. The loop took each as `receive` would."""
+        for message, outcome in deliveries:
+            match outcome:
+                case "processed":
+                    self.ack(call, message)
+                case "raises" | "unfinished":
+                    self.release(call, message)
+                case "not entered":
+                    self.release(call, message, delay=0, tried=False)
+                case "released":  # The block has called `release`, so its normal end acknowledges nothing.
+                    pass
+
+    def consume(
+        self,
+        call: Call,
+        queue: str,
+        handler: object = None,
+        *,
+        concurrency: int = 1,
+        visibility: float | None = None,
+        idle: float | None = None,
+    ) -> object:
+        """Process a queue that has no timers, until the consumer is idle. The reply has each start and end of a job."""
+        source = self._queue(call, queue)
+        running: list[Message] = []
+        require(isinstance(call.reply, Sequence), "the consumer failed")
+        for event, record in call.reply:
+            (message,) = _identify(source, [record])
+            if event == "starts":
+                require(message not in running, f"{message} was delivered while it was being processed")
+                require(len(running) < concurrency, f"more than {concurrency} jobs ran at once")
+                require(not source.is_exhausted(message), f"{message} was delivered more than max_receives times")
+                earlier = [
+                    one for one in source.messages[: source.messages.index(message)] if one.group == message.group
+                ]
+                is_next = all(source.is_exhausted(one) and one not in running for one in earlier)
+                require(is_next or not source.settings["fifo"], f"the group of {message} was not processed in order")
+                require(record["delivery_count"] > message.deliveries, f"a delivery of {message} was not counted")
+                message.untried += tuple(range(message.deliveries + 1, record["delivery_count"]))  # only prefetched
+                message.deliveries = record["delivery_count"]
+                running.append(message)
+                continue
+            running.remove(message)
+            if event == "processed":
+                source.messages.remove(message)
+        for message in source.messages[:]:
+            require(source.is_exhausted(message) and not running, f"the consumer ended before {message} was processed")
+            self._move(call, source, message, source.settings["dead_letters"], source=queue)
+        return ANY
 
     # Reads
 

@@ -1,18 +1,27 @@
 """The operations on topics. `low_level.py` has those on which consumer groups and Kafka's producers are built."""
 
-from collections.abc import AsyncIterable, Awaitable, Callable
-from contextlib import aclosing, suppress
+import asyncio
+from collections.abc import AsyncIterable, AsyncIterator, Callable
+from contextlib import ExitStack, aclosing, asynccontextmanager, suppress
 from functools import partial
 from typing import Any
 
 from tenfold.chaos.selftest.history import Json
 from tenfold.chaos.selftest.sequences.conformance import to_plain
-from tenfold.chaos.selftest.sequences.dice import FLAG, Dice, Maybe, count_back, expand
-from tenfold.chaos.selftest.sequences.replies import Incomparable
+from tenfold.chaos.selftest.sequences.dice import FLAG, Dice, Maybe, as_date, count_back, expand
 from tenfold.chaos.selftest.sequences.specified_table import SHORT_TIMERS_S, SpecifiedTable
 from tenfold.chaos.selftest.sequences.table import LONG_S, Role, all_of, operation, reply_of
-from tenfold.chaos.selftest.services.stream.low_level import COUNT, KEYS, PARTITIONS, VALUE, Groups, Producers, moment
-from tenfold.chaos.selftest.services.stream.specification import StreamsSpecification
+from tenfold.chaos.selftest.services.stream.low_level import (
+    COUNT,
+    KEYS,
+    PARTITIONS,
+    PAST_S,
+    VALUE,
+    Groups,
+    Producers,
+    moment,
+)
+from tenfold.chaos.selftest.services.stream.specification import FUTURE_S, StreamsSpecification, event_time
 from tenfold.client.stream import windows as window_kinds
 from tenfold.client.stream.group import LEAVE_TIMEOUT_S, SESSION_TIMEOUT_MS_MIN
 from tenfold.client.stream.topics import GroupStoreClient
@@ -25,8 +34,11 @@ RETENTION = Maybe([0, LONG_S, LONG_S, *SHORT_TIMERS_S])
 RETENTION_BYTES = Maybe([0, 1, 300, 5000, 10**9])
 COMPACTED = Maybe([True, False])
 WINDOWS = (["tumbling", 10], ["hopping", 10, 5], ["sliding", 10], ["session", 4.5])
-EVENT_TIMES = tuple(4_000_000_000 + second for second in (0, 3, 21, 9, 10, 3, 35, 19))
-"""They are in the future, and closer together than the lateness, so that no window closes."""
+HEADERS = {"mapping": {"h": b"1", "empty": b""}, "pairs": [("h", b"1"), ("é", None), ("h", b"2")]}
+OUTCOMES = ("processed", "processed", "processed", "raises", "raises", "ends last", "unfinished")
+JOB_S = 0.3
+SHARING_S = 2.1
+"""With a heartbeat every second, a second member has its partitions shortly before this."""
 
 
 def _position(dice: Dice) -> Json:
@@ -78,6 +90,8 @@ class Topics(SpecifiedTable):
             if isinstance(value, dict):
                 states = await self._stream.describe(self._topic)
                 options[name] = {state.partition: min(value["offset"], state.end) for state in states}
+            elif name in ("start", "until") and isinstance(value, int) and value % 2:
+                options[name] = as_date(value)
         return options
 
     async def contents(self) -> None:
@@ -157,10 +171,12 @@ class Topics(SpecifiedTable):
         key=(*KEYS, *KEYS, None),
         time=lambda dice: dice.choice([None, moment(dice), moment(dice)]),
         partition=Maybe(PARTITIONS),
-        has_headers=FLAG,
+        headers=Maybe(list(HEADERS)),
     )
-    async def produce(self, key: str | None, value: str = "", has_headers: bool = False, **options: Any) -> None:
-        options |= {"key": key and key.encode(), "headers": {"h": b"1", "empty": b""} if has_headers else None}
+    async def produce(self, key: str | None, value: str = "", headers: str = "", **options: Any) -> None:
+        options |= {"key": key and key.encode()} | ({"headers": HEADERS[headers]} if headers else {})
+        if (options.get("time") or 0) % 2:
+            options["time"] = as_date(options["time"])
         arguments = self._topic, expand(value) if value else None
         request = self.client.stream.produce(*arguments, **options)
         await self.check("produce" if self._exists else "create_and_produce", request, *arguments, **options)
@@ -228,45 +244,86 @@ class Topics(SpecifiedTable):
 
     # -- consumer groups -----------------------------------------------------------------------------------------------
 
-    async def _in_one_session[T](self, membership: Awaitable[T]) -> T:
-        began_s = self.side.leaders.now_s()
-        result = await membership
-        if self.side.leaders.now_s() - began_s >= LEAVE_TIMEOUT_S:
-            raise Incomparable("the member may have left without its last commit")
-        return result
+    @asynccontextmanager
+    async def _member(self, topics: str | list[str], **options: Any) -> AsyncIterator[Any]:
+        consumer = self.client.stream.consume(topics, **options)
+        try:
+            yield consumer
+        finally:
+            await consumer.close()
+
+    async def _committed(self, group: str) -> dict[int, int]:
+        return {row.partition: row.offset for row in await self.client.stream.offsets(group)}
 
     @operation(
         Role.CHANGES,
-        3,
-        failures=lambda dice: [dice.random() < 0.3 for _ in range(dice.choice((1, 2, 5)))],
+        2.5,
+        outcomes=lambda dice: dice.choices(OUTCOMES, k=dice.choice((1, 2, 5))),
         most=Maybe([2, 1000]),
         start=Maybe(_position),
         silence=Maybe([60]),
+        stops=FLAG,
+        has_missing_topic=FLAG,
     )
-    async def consume(self, failures: list[bool], most: int = 0, **options: Any) -> None:
-        """Take a delivery for each item of `failures`, which says whether its block raises."""
+    async def consume(
+        self, outcomes: list[str], most: int = 0, stops: bool = False, has_missing_topic: bool = False, **options: Any
+    ) -> None:
+        """Take a delivery for each outcome. Some blocks stay open meanwhile, as in a pool of workers."""
         await self._describe()  # A consumer would wait for a missing topic.
         options = await self._positions(**options, group=self._group, idle=IDLE_S)
+        topics = [self.prefix + "missing", self._topic] if has_missing_topic else self._topic
+        deliveries: list[Json] = []
+
+        async def take(consumer: Any, last_blocks: ExitStack) -> None:
+            async for delivery in consumer.batches(most) if most else consumer:
+                outcome, item = outcomes[len(deliveries)], delivery.__enter__()
+                deliveries.append({"records": item if most else [item], "outcome": outcome})
+                if outcome == "ends last":
+                    last_blocks.push(delivery)
+                elif outcome != "unfinished":
+                    delivery.__exit__(InterruptedError if outcome == "raises" else None)
+                if len(deliveries) == len(outcomes):
+                    if not stops:
+                        break
+                    consumer.stop()
 
         async def consume() -> object:
-            consumer = self.client.stream.consume(self._topic, **options)
-            loop: AsyncIterable[Any] = consumer.batches(most) if most else consumer
-            deliveries: list[Json] = []
-            try:
-                async for delivery in loop:
-                    has_raised = failures[len(deliveries)]
-                    with suppress(InterruptedError), delivery as item:
-                        deliveries.append({"records": item if most else [item], "has_raised": has_raised})
-                        if has_raised:
-                            raise InterruptedError
-                    if len(deliveries) == len(failures):
-                        break
-            finally:
-                await consumer.close()
-            offsets = {row.partition: row.offset for row in await self.client.stream.offsets(self._group)}
-            return {"deliveries": deliveries, "was_idle": len(deliveries) < len(failures), "offsets": offsets}
+            async with self._member(topics, **options) as consumer:
+                with ExitStack() as last_blocks:
+                    await take(consumer, last_blocks)
+            offsets = await self._committed(self._group)
+            return {"deliveries": deliveries, "was_idle": len(deliveries) < len(outcomes), "offsets": offsets}
 
-        await self.check("consume", self._in_one_session(consume()), self._topic, **options)
+        await self.check("consume", self.within(LEAVE_TIMEOUT_S, consume()), self._topic, **options)
+
+    @operation(Role.CHANGES, 0.4, first_stays_s=(0.8, SHARING_S, SHARING_S), failing=Maybe([2, 3]))
+    async def share(self, first_stays_s: float, failing: int = 0) -> None:
+        """A second member joins while the first is working. Every `failing`-th block of each raises."""
+        for key in KEYS:
+            await self.produce_many(6, key, PAST_S)
+        group = self.prefix + "pair"
+        events: list[tuple[str, int, int, int]] = []
+
+        async def work(member: int, joins_s: float, leaves_s: float) -> None:
+            await asyncio.sleep(joins_s)
+            async with self._member(self._topic, group=group) as consumer:
+                timer, count = asyncio.get_running_loop().call_later(leaves_s - joins_s, consumer.stop), 0
+                async for delivery in consumer:
+                    with suppress(InterruptedError), delivery as record:
+                        events.append(("starts", member, record.partition, record.offset))
+                        await asyncio.sleep(JOB_S)
+                        count += 1
+                        raises = failing and count % failing == 0
+                        events.append(("raises" if raises else "processed", member, record.partition, record.offset))
+                        if raises:
+                            raise InterruptedError
+                timer.cancel()
+
+        async def share() -> object:
+            await all_of([work(1, 0, first_stays_s), work(2, 2 * JOB_S, SHARING_S)])
+            return {"events": events, "offsets": await self._committed(group)}
+
+        await self.check("share", self.within(LEAVE_TIMEOUT_S, share()), self._topic, group=group)
 
     @property
     def _groups(self) -> GroupStoreClient:
@@ -310,32 +367,59 @@ class Topics(SpecifiedTable):
         2,
         shape=(*WINDOWS, [3, None], [3, 1]),
         reducer=("sum", "sum", "sum", "renamed"),
-        start=Maybe(["earliest"]),
+        start=Maybe(["earliest", "earliest", "latest"]),
         silence=Maybe([60]),
         forgets=Maybe([False, False, True]),
+        failing=lambda dice: dice.choice((None, 0, 1, 2)),
+        intrudes=Maybe([False, True]),
     )
-    async def aggregate(self, shape: Json, reducer: str, forgets: bool = False, **options: Any) -> None:
+    async def aggregate(
+        self, shape: Json, reducer: str, forgets: bool = False, failing: int | None = None, **options: Any
+    ) -> None:
+        """The block of the `failing`-th window raises. With None, the aggregation is awaited and delivers nothing.
+
+        Each type of window has its own group, but one that `intrudes` uses that of another.
+        """
         await self._describe()
-        options |= {"group": self.prefix + "windows", "idle": IDLE_S}
         stream, (size, *rest) = self.client.stream, shape
+        options |= {"group": f"{self.prefix}windows-{'tumbling' if options.pop('intrudes', False) else size}"}
+        options["idle"] = IDLE_S
         total = window_kinds.total(_offset_from_one).named(reducer)
 
-        async def results(aggregation: Any, describe: Callable[[Any], Json]) -> object:
-            await aggregation
-            return sorted([describe(window) async for window in aggregation.results()])
+        async def run(describe: Callable[[Any], Json], has_late: bool) -> object:
+            delivered: list[Json] | None = None
+            if failing is None:
+                await aggregation
+            else:
+                delivered, count = [], 0
+                async for delivery in aggregation:
+                    with suppress(InterruptedError), delivery as window:
+                        if (count := count + 1) == failing:
+                            raise InterruptedError
+                        delivered.append(describe(window))
+            results = sorted([describe(window) async for window in aggregation.results()])
+            late = [[record.partition, record.offset] async for record in aggregation.late()] if has_late else []
+            return {"results": results, "late": sorted(late), "delivered": delivered}
 
         aggregation: Any
         if isinstance(size, int):
             options["every"] = rest[0]
-            aggregation = stream.count_windows(self._topic, size, total, key=_window_key, **options)
-            run = results(aggregation, lambda window: [window.key, window.first_offset, window.value, window.over])
-            check = partial(self.check, "count_windows", self._in_one_session(run), self._topic, size, reducer)
+            aggregation = stream.count_windows(self._topic, size, total, key=_partition_and_key, **options)
+            running = run(lambda window: [window.key, window.first_offset, window.value, window.over], has_late=False)
+            check = partial(
+                self.check, "count_windows", self.within(LEAVE_TIMEOUT_S, running), self._topic, size, reducer
+            )
         else:
             kind = getattr(window_kinds, size)(rest[0], **({"every": rest[1]} if rest[1:] else {}))
-            aggregation = stream.windows(self._topic, kind, total, key=_window_key, time=_time, lateness=99, **options)
-            run = results(aggregation, lambda window: [window.key, -(-window.start_ms // 1000), window.value])
-            options["time"] = EVENT_TIMES
-            check = partial(self.check, "windows", self._in_one_session(run), self._topic, shape, reducer)
+            spans_partitions, origin = size in ("tumbling", "hopping"), PAST_S if self.number % 3 else FUTURE_S
+            options["lateness"] = 5 if spans_partitions else 99
+            key = (lambda record: repr(record.key)) if spans_partitions else _partition_and_key
+            aggregation = stream.windows(
+                self._topic, kind, total, key=key, time=lambda record: event_time(origin, record.offset), **options
+            )
+            running = run(lambda one: [one.key, -(-one.start_ms // 1000), one.value, one.over], has_late=True)
+            options["time"] = origin
+            check = partial(self.check, "windows", self.within(LEAVE_TIMEOUT_S, running), self._topic, shape, reducer)
         await reply_of(check(**options))
         if forgets:
             await self.check("forget", aggregation.forget(), options["group"])
@@ -350,12 +434,8 @@ def _keep_fields(state: list[object], record: Record) -> None:
     state.append(to_plain(record))
 
 
-def _window_key(record: Record) -> str:
+def _partition_and_key(record: Record) -> str:
     return f"{record.partition}/{record.key!r}"
-
-
-def _time(record: Record) -> int:
-    return EVENT_TIMES[record.offset % len(EVENT_TIMES)]
 
 
 def _offset_from_one(record: Record) -> int:

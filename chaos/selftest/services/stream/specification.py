@@ -5,9 +5,10 @@ time. Retention and compaction run in the background, so a record first becomes 
 not, but once it has been missed, it is gone.
 """
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import takewhile
 from typing import Any
 
 from tenfold.chaos.selftest.specification import (
@@ -26,6 +27,7 @@ from tenfold.chaos.selftest.specification import (
 PARTITIONS_MAX = 1000
 OVERHEAD_BYTES_MAX = 100
 """What a record takes beside its key and value, if it has a batch of its own."""
+FUTURE_S = 4_000_000_000
 
 Plain = dict[str, Any]
 Start = str | float | Mapping[int, int]
@@ -109,6 +111,17 @@ class Aggregation:
     counted: list[tuple[int, int, bytes | None]] = field(default_factory=list)  # partitions, offsets and keys
     is_exact: bool = True
     """False once it has read deletable records."""
+    delivered: dict[tuple[str, float], int] = field(default_factory=dict)  # the last values, by key and start
+
+    def describe(self, call: Call, results: list[list[Any]], late: Sequence[object] = ()) -> object:
+        """A loop delivers each closed window at least once, and again if it changes. `await` delivers None."""
+        if (delivered := call.reply.get("delivered")) is not None:
+            closed = {(key, start): value for key, start, value, is_over in results if is_over}
+            require(all(closed and is_over for *_, is_over in delivered), "an open window was delivered")
+            self.delivered |= {(key, start): value for key, start, value, _ in delivered}
+            for window, value in closed.items():
+                require(self.delivered.get(window) == value, f"the window {window} was not delivered with {value}")
+        return Fields(results=sorted(results), late=late)
 
 
 class StreamsSpecification(Specification):
@@ -214,7 +227,7 @@ class StreamsSpecification(Specification):
         value: bytes | None,
         *,
         key: bytes | None = None,
-        headers: Plain | None = None,
+        headers: Plain | Sequence[Any] = (),
         time: float | None = None,
         partition: int | None = None,
     ) -> object:
@@ -224,7 +237,8 @@ class StreamsSpecification(Specification):
             partition = call.either(range(count)) if key is None else self.hashes[key] % count
         elif partition >= count:
             raise Refused("INVALID_ARGUMENT")
-        record = self._add(call, partition, key, value, time, [*(headers or {}).items()])
+        pairs = [*headers.items()] if isinstance(headers, dict) else headers
+        record = self._add(call, partition, key, value, time, pairs)
         return Fields(partition=partition, offset=record.offset)
 
     create_and_produce = produce
@@ -388,22 +402,24 @@ class StreamsSpecification(Specification):
     ) -> object:
         """A member joins, takes deliveries, and leaves. It is the only one, and its session does not expire.
 
-        The reply has the `deliveries`, each with its `records` and whether its block `has_raised`. It also says whether
+        The reply has the `deliveries`, each with its `records` and the `outcome` of its block. It also says whether
         the loop `was_idle`, and has the group's `offsets` afterwards.
         """
         found, reply = self._topic(call), call.reply
         committed = found.offsets.setdefault(group, {})
         require("deliveries" in reply, "the consumer failed")
-        processed: list[Plain] = []
+        delivered: list[Plain] = []
+        unfinished: list[Plain] = []
         failed: list[Plain] = []
         for delivery in reply["deliveries"]:
             require(not failed or delivery["records"][0] == failed[0], "a failed record is delivered before any other")
             require(len({record["partition"] for record in delivery["records"]}) == 1, "a batch has one partition")
-            failed = delivery["records"] if delivery["has_raised"] else []
-            processed += [] if failed else delivery["records"]
+            failed = delivery["records"] if delivery["outcome"] == "raises" else []
+            delivered += [] if failed else delivery["records"]
+            unfinished += delivery["records"] if delivery["outcome"] == "unfinished" else []
         offsets = {}
         for number, partition in enumerate(found.partitions):
-            own = [record for record in processed if record["partition"] == number]
+            own = [record for record in delivered if record["partition"] == number]
             shown = own + [record for record in failed if record["partition"] == number]
             begin = {number: committed[number]} if number in committed else start
             end = "latest" if reply["was_idle"] else {number: shown[-1]["offset"] + 1 if shown else 0}
@@ -413,6 +429,7 @@ class StreamsSpecification(Specification):
                 f"partition {number} should have delivered the offsets {[record.offset for record in expected]}",
             )
             # It commits up to the first unprocessed record. It need not commit a partition that it has not read.
+            own = [*takewhile(lambda record: record not in unfinished, own)]
             lowest = own[-1]["offset"] + 1 if own else min(_resolve(partition, number, begin), default=0)
             first = max(lowest, *_resolve(partition, number, begin)) if not own else lowest
             kept = [record.offset for record in partition.between(first, partition.end) if not record.is_deletable]
@@ -422,6 +439,35 @@ class StreamsSpecification(Specification):
                 )
         committed |= reply["offsets"]
         return Fields(offsets=offsets)
+
+    def share(self, call: Call, topic: str, *, group: str) -> object:
+        """Two members take one delivery at a time, and leave. Their sessions do not expire.
+
+        The reply has the start and the end of each block as `events`, and the group's `offsets` afterwards.
+        """
+        found, reply = self._topic(call), call.reply
+        require("events" in reply, "a consumer failed")
+        committed = found.offsets.setdefault(group, {})
+        ends = dict(committed)  # of what was processed
+        workers: dict[int, int] = {}  # by partition
+
+        def first_unprocessed(number: int) -> int:
+            records = found.partitions[number].between(ends.get(number, 0), found.partitions[number].end)
+            return next((record.offset for record in records if not record.is_deletable), found.partitions[number].end)
+
+        for event, member, number, offset in reply["events"]:
+            if event == "starts":
+                require(workers.setdefault(number, member) == member, f"both members worked on partition {number}")
+                require(offset >= committed.get(number, 0), f"partition {number} went back to the offset {offset}")
+                require(offset <= first_unprocessed(number), f"partition {number} skipped to the offset {offset}")
+                continue
+            del workers[number]
+            if event == "processed":
+                ends[number] = max(ends.get(number, 0), offset + 1)
+        committed |= reply["offsets"]
+        return Fields(
+            offsets={number: Between(ends.get(number, 0), first_unprocessed(number)) for number in committed | ends}
+        )
 
     def fall_silent(self, call: Call, group: str, silence: float) -> object:
         """The first member of a new group gets its only partition, and sends no further heartbeat."""
@@ -446,27 +492,39 @@ class StreamsSpecification(Specification):
         *,
         group: str,
         key: object = None,
-        time: Sequence[int],
+        time: int,
         lateness: float = 60.0,
         start: Start = "earliest",
         silence: float = 10.0,
         idle: float = 0.0,
     ) -> object:
-        """Process all records, and return the `results`, sorted. No window closes, so no record is late.
+        """Run until the topic is idle. Return the `results`, the `late` records, and what was `delivered`.
 
-        A record's key here is its partition and its own key. Its time is `time[offset % len(time)]`. The reducer adds
-        up `offset + 1`. A window is its key, its start in seconds, and its value.
+        A record's time is `event_time(time, offset)`, and the reducer adds up `offset + 1`. A window is its key, its
+        start in seconds, its value, and whether it is over. The wall clock closes all past windows, and no future ones.
         """
-        if (counted := self._aggregate(call, group, [windows, reducer], start)) is None:
+        if not (aggregation := self._aggregate(call, group, [windows, reducer], start)).is_exact:
             return ANY
         kind, size, *every = windows
-        results = []
-        for window_key, offsets in counted.items():
-            times = {offset: time[offset % len(time)] for offset in offsets}
-            for first, end in _time_windows(kind, size, every[0] if every else size, sorted(times.values())):
-                value = sum(offset + 1 for offset, at in times.items() if first <= at < end)
-                results.append([window_key, first, value])
-        return sorted(results)
+        totals: Counter[tuple[str, float]] = Counter()
+        late = []
+        if kind in ("sliding", "session"):  # Here `lateness` exceeds the disorder of the times.
+            for window_key, offsets in _by_partition_and_key(aggregation).items():
+                times = {offset: event_time(time, offset) for offset in offsets}
+                for first, end in _spans(kind, size, sorted(times.values())):
+                    totals[window_key, first] = sum(offset + 1 for offset, at in times.items() if first <= at < end)
+        else:  # A record counts in the windows that the times of its own partition have not closed.
+            step, newest = every[0] if every else size, defaultdict[int, int](int)
+            for number, offset, record_key in aggregation.counted:
+                at = event_time(time, offset)
+                newest[number] = max(newest[number], at if at < FUTURE_S else 0)
+                firsts = range(at // step * step, at - size, -step)
+                still_open = [first for first in firsts if first + size + lateness > newest[number]]
+                totals.update({(repr(record_key), first): offset + 1 for first in still_open})
+                late += [] if still_open else [[number, offset]]
+        return aggregation.describe(
+            call, [[*window, value, time < FUTURE_S] for window, value in totals.items()], sorted(late)
+        )
 
     def count_windows(
         self,
@@ -483,23 +541,22 @@ class StreamsSpecification(Specification):
         idle: float = 0.0,
     ) -> object:
         """As `windows`. A window is its key, its first offset, its value, and whether it is full."""
-        if (counted := self._aggregate(call, group, [size, every or size, reducer], start)) is None:
+        if not (aggregation := self._aggregate(call, group, [size, every or size, reducer], start)).is_exact:
             return ANY
-        return sorted(
+        results = [
             [window_key, window[0], sum(window) + len(window), len(window) == size]
-            for window_key, offsets in counted.items()
+            for window_key, offsets in _by_partition_and_key(aggregation).items()
             for window in (offsets[first : first + size] for first in range(0, len(offsets), every or size))
-        )
+        ]
+        return aggregation.describe(call, results)
 
     def forget(self, call: Call, group: str) -> None:
         if self.topic:
             self.topic.aggregations.pop(group, None)
             self.topic.offsets.pop(group, None)
 
-    def _aggregate(
-        self, call: Call, group: str, definition: Sequence[object], start: Start
-    ) -> Mapping[str, Sequence[int]] | None:
-        """Count each record once, and return the counted offsets by key. Return None if they are not known."""
+    def _aggregate(self, call: Call, group: str, definition: Sequence[object], start: Start) -> Aggregation:
+        """Count each record once."""
         topic = self._topic(call)
         aggregation = topic.aggregations.setdefault(group, Aggregation(definition))
         if aggregation.definition != definition:
@@ -513,10 +570,7 @@ class StreamsSpecification(Specification):
             aggregation.is_exact &= not any(record.is_deletable for record in records)
             aggregation.counted += [(number, record.offset, record.key) for record in records]
             committed[number] = partition.end
-        counted = defaultdict(list)
-        for number, offset, key in aggregation.counted:
-            counted[f"{number}/{key!r}"].append(offset)
-        return counted if aggregation.is_exact else None
+        return aggregation
 
     def list(self, call: Call, prefix: str = "") -> object:
         return [Fields(topic=self.topic.name, **_settings(self.topic))] if self.topic else []
@@ -561,16 +615,24 @@ def _resolve(partition: Partition, number: int, start: Start) -> list[int]:
     return [*offsets, partition.end]
 
 
-def _time_windows(kind: str, size: float, every: float, times: Sequence[int]) -> Iterable[tuple[float, float]]:
-    """Return the inclusive start and the exclusive end of each window that has a record. Times are whole seconds."""
+def event_time(origin: int, offset: int) -> int:
+    """Return the time that `windows` gives a record, in whole seconds. The times rise, but up to 35 s out of order."""
+    return origin + 20 * min(offset // 8, 7) + (0, 3, 21, 9, 10, 3, 35, 19)[offset % 8]
+
+
+def _by_partition_and_key(aggregation: Aggregation) -> dict[str, list[int]]:
+    offsets = defaultdict(list)
+    for number, offset, key in aggregation.counted:
+        offsets[f"{number}/{key!r}"].append(offset)
+    return offsets
+
+
+def _spans(kind: str, size: float, times: Sequence[int]) -> Iterable[tuple[float, float]]:
+    """Return the inclusive start and the exclusive end of each sliding window or session."""
     if kind == "sliding":
         return {(at + 1 - size, at + 1) for at in times}
-    if kind == "session":
-        firsts = [at for before, at in zip([None, *times], times, strict=False) if before is None or at - before > size]
-        return zip(firsts, [*firsts[1:], times[-1] + 1], strict=True)
-    return {
-        (first, first + size) for at in times for first in range(int(at // every * every), int(at - size), -int(every))
-    }
+    firsts = [at for before, at in zip([None, *times], times, strict=False) if before is None or at - before > size]
+    return zip(firsts, [*firsts[1:], times[-1] + 1], strict=True)
 
 
 def _reveal_time(record: Record, shown: Sequence[Plain]) -> None:

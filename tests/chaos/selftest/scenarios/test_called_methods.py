@@ -34,15 +34,12 @@ CALLERS = re.compile(r"tenfold\.chaos\.selftest\.(scenarios\.|sequences\.|servic
 NOT_CALLED = {
     "It sends no request to a shard.": "blob.presign",
     "It describes the nodes, so a fault may change its result.": "blob.locate",
-    "`lock.renew`, `run_once_every` or `hold` does this part of its work with it.": (
-        "lock.Held.renew lock.Held.renew_and_let_expire lock.Held.when_lost"
-    ),
+    "`lock.renew` does its work with it.": "lock.Held.renew",
     "The object's `async with` block calls it.": "lock.LockSession.end lock.LockWatch.start lock.LockWatch.stop",
     "It would delete the counts that are being checked.": "stream.Windowed.forget stream.CountWindowed.forget",
     "It sends only the requests with which a loop ends.": (
         "stream.Consumer.close stream.Windowed.close stream.CountWindowed.close"
     ),
-    "Which records are late depends on the length of an outage.": "stream.Windowed.late",
 }
 """The methods by reason."""
 

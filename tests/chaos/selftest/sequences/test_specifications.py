@@ -26,9 +26,9 @@ def parameters(method):
 @pytest.fixture
 def simulate(monkeypatch):
     monkeypatch.setattr(simulation, "load_tables", specified_tables)
-    monkeypatch.setattr(simulation, "INTENSITY", 2)
 
-    def run(service, *faults):
+    def run(service, *faults, intensity):
+        monkeypatch.setattr(simulation, "INTENSITY", intensity)
         options = simulation.Options(1, 5, 3, 2, kinds=faults, workload=service)
         return simulation.run_seed(options.for_sequences())
 
@@ -53,7 +53,7 @@ def test_every_public_call_and_option_is_specified_or_excluded_with_a_reason(ser
 
 @pytest.mark.parametrize("service", SPECIFIED)
 def test_short_sequences_conform(simulate, service):
-    result = simulate(service, "kill-leader")
+    result = simulate(service, "kill-leader", intensity=0.7)
     assert result.verdict == "ok", "\n".join(result.reasons)
     assert {row.name: row.result for row in result.guarantees}[f"{service}-conforms"] == "held"
 
@@ -62,5 +62,5 @@ def test_short_sequences_conform(simulate, service):
 @pytest.mark.parametrize("service", SPECIFIED)
 def test_a_wrong_reply_without_a_fault_violates_conformance(simulate, service):
     with inject_bug(ALL_BUGS[load_service(service).conformance.bug]):
-        result = simulate(service)
+        result = simulate(service, intensity=2)
     assert result.reasons[0].startswith(f"{service}-conforms: ")

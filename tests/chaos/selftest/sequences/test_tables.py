@@ -48,9 +48,9 @@ def spy_on(method, used):
     return spy
 
 
-async def used_names(service, client, monkeypatch):
+async def used_names(service, client, variables, monkeypatch):
     used = set()
-    side = Side(client, is_twin=True, conditions=dice.Conditions())
+    side = Side(client, is_twin=True, conditions=dice.Conditions(), variables=variables)
     with monkeypatch.context() as patch:
         patch.setattr(dice, "OPTION_SHARES", [0.9])
         patch.setattr(dice, "FAVOURITE_SHARE", 0)
@@ -78,7 +78,7 @@ async def test_every_method_setting_and_writing_command_is_in_a_table_or_exclude
             reasons = {names: why for table in load_tables([service]) for names, why in table.excluded.items()}
             excluded = {name for names, why in reasons.items() if why for name in names.split()}
             required = required_names(service)
-            unused = required - drawn - await used_names(service, client, monkeypatch)
+            unused = required - drawn - await used_names(service, client, cluster.env(), monkeypatch)
             problems += [f"{service} lacks {name}" for name in unused if not excluded & exclusions_for(name)]
             problems += [f"{service} has no {name}" for name in excluded.difference(*map(exclusions_for, required))]
     assert not problems, "\n".join(sorted(problems))
