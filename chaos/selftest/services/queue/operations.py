@@ -4,7 +4,6 @@ import asyncio
 import itertools
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from types import MappingProxyType
 from typing import Any, ClassVar
 
 from tenfold.chaos.selftest.history import Json
@@ -183,9 +182,6 @@ class Queues(QueueTable):
     routine = "work"
     emptying = "drain"
     timed = ("delay_message", "abandon_message", "postpone_message", "expire_messages")
-    excluded = MappingProxyType(
-        {"raw_states wait_for_message run.shard": "It is a low-level part of `state`, `receive` or the routing."}
-    )
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)

@@ -4,6 +4,7 @@ This is measured: the journeys and the tables of operations of the bare run's se
 A call counts only if they make it themselves, and not if it is a step of another method.
 """
 
+import asyncio
 import inspect
 import re
 import sys
@@ -14,6 +15,7 @@ import pytest
 from tenfold.chaos.run_command.presets import PRESETS
 from tenfold.chaos.selftest.experiment.options import Options
 from tenfold.chaos.selftest.sequences import dice
+from tenfold.chaos.selftest.sequences.leaders import Leaders
 from tenfold.chaos.selftest.sequences.table import Side
 from tenfold.chaos.selftest.service import load_tables, services_of
 from tenfold.client.blob.file_objects import Reader, Writer
@@ -28,18 +30,16 @@ OWNERS = {name: classes[0] for name, classes in (CLASSES | RETURNED).items()} | 
     "blob.Reader": Reader,
     "blob.Writer": Writer,
 }
-SEQUENCES = {"queue": 3}
-"""One sequence may receive no message, and then has none to extend or release. The bare run has at least sixteen."""
+SEQUENCES = {"queue": 3, "lock": 3}
+"""One sequence may receive no message, or let no lease expire. The bare run has at least sixteen."""
 CALLERS = re.compile(r"tenfold\.chaos\.selftest\.(scenarios\.|sequences\.|services\..*\.(journeys|\w*operations)$)")
 NOT_CALLED = {
     "It sends no request to a shard.": "blob.presign",
     "It describes the nodes, so a fault may change its result.": "blob.locate",
     "`lock.renew` does its work with it.": "lock.Held.renew",
-    "The object's `async with` block calls it.": "lock.LockSession.end lock.LockWatch.start lock.LockWatch.stop",
+    "The object's `async with` block calls it.": "lock.LockWatch.start lock.LockWatch.stop",
     "It would delete the counts that are being checked.": "stream.Windowed.forget stream.CountWindowed.forget",
-    "It sends only the requests with which a loop ends.": (
-        "stream.Consumer.close stream.Windowed.close stream.CountWindowed.close"
-    ),
+    "It sends only the requests with which a loop ends.": "stream.Windowed.close stream.CountWindowed.close",
 }
 """The methods by reason."""
 
@@ -72,7 +72,8 @@ def test_the_bare_run_has_the_journeys_of_all_services():
 @pytest.mark.parametrize("service", SERVICES)
 def test_every_public_method_is_called_or_excluded_with_a_reason(service, monkeypatch):
     async def run_tables(journey):
-        side = Side(journey.client, is_twin=True, conditions=dice.Conditions(is_simulated=True))
+        leaders = Leaders(asyncio.get_running_loop().time)
+        side = Side(journey.client, is_twin=True, conditions=dice.Conditions(is_simulated=True), leaders=leaders)
         for table in load_tables([service]):
             shared = await table.prepare(side)
             for number in range(1, 1 + SEQUENCES.get(service, 1)):
