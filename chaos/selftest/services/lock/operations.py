@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable
 from contextlib import AsyncExitStack, aclosing, suppress
 from types import MappingProxyType
@@ -76,7 +77,7 @@ class Locks(SpecifiedTable):
         self._handles: list[Handle] = []
         self._notices: list[Held] = []  # the arguments of the functions of `when_lost`
         self._sessions: list[LockSession] = []
-        self._lost_sessions: list[str] = []  # the reasons
+        self._lost_sessions: Counter[int] = Counter()  # the calls of `on_lost`
         self._waiters: dict[str, Waiter] = {}  # by owner
 
     def shards(self) -> set[int]:
@@ -329,7 +330,9 @@ class Locks(SpecifiedTable):
         if begins or not self._sessions:
             lifetime = begins or {"ttl": LONG_S}
             await self.check("session", asyncio.sleep(0), len(self._sessions), **lifetime)
-            self._sessions.append(self.side.client.lock.session(**lifetime, on_lost=self._lost_sessions.append))
+            lost = [len(self._sessions)]
+            session = self.side.client.lock.session(**lifetime, on_lost=lambda _: self._lost_sessions.update(lost))
+            self._sessions.append(session)
             self.calls.add(f"session{len(self._sessions) - 1} = client.lock.session(ttl={LONG_S})")
         number = count_back(range(len(self._sessions)), position)
         how, names = self._how("shared", owner), [self._tag + lock for lock in locks]
@@ -357,8 +360,11 @@ class Locks(SpecifiedTable):
 
         async def end() -> object:
             session = self._session(number)
-            await (session.__aexit__(None, None, None) if is_block else session.end())
-            return self._lost_sessions
+            try:
+                await (session.__aexit__(None, None, None) if is_block else session.end())
+            finally:
+                notices = self._lost_sessions.pop(number, 0)
+            return notices
 
         if renews:
             await reply_of(self.check("renew_session", self._session(number).renew(), number))

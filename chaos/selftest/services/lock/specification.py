@@ -42,6 +42,7 @@ class Lease:
     timer: Timer
     trust: Timer  # It ends when the holder considers the lease lost.
     has_lost_a_lock: bool = False
+    may_have_ended: bool = False
     is_tended: bool = False  # A session and a waiting client also renew their leases in passing.
 
     def extend(self, call: Call, seconds: float) -> None:
@@ -352,13 +353,19 @@ class LocksSpecification(Specification):
         return {"ending": "error LEASE_LOST", "lost": True, "remaining_s": 0, "notices": 1}
 
     def confirm(self, call: Call, held: bytes, names: Sequence[str]) -> object:
-        """Increment the counter and release one lock, or do neither. Reentrant holders keep the lock."""
+        """Increment the counter and release one lock, or do neither. Reentrant holders keep the lock.
+
+        A lease ends with its last lock. A session that has not yet learned of a forced release may then be lost.
+        """
         _refuse_if(len(names) > 1)
         if held not in self.in_use:
             raise Refused("LEASE_LOST", type="LeaseLost")
         if not all(map(self._holds, self.in_use[held])):
             raise Refused(call.either(["STALE_TOKEN", "LEASE_LOST"]))
+        lease = self.in_use[held][0].lease
         self._give_up(call, held)
+        is_unused = all(claim.lease is not lease for lock in self.locks.values() for claim in lock.holders)
+        lease.may_have_ended |= is_unused and lease.has_lost_a_lock
         self.counter += 1
         return self.counter
 
@@ -370,20 +377,20 @@ class LocksSpecification(Specification):
         self.sessions[session] = _new_lease(call, ttl, ttl_ms)
         self.sessions[session].is_tended = True
 
-    def _session(self, session: int) -> Lease:
-        if session not in self.sessions:
+    def _session(self, call: Call, session: int) -> Lease:
+        if session not in self.sessions or (self.sessions[session].may_have_ended and call.may()):
             raise Refused("LEASE_LOST", type="LeaseLost")
         return self.sessions[session]
 
     def acquire_in_session(self, call: Call, session: int, names: Sequence[str], *, how: Record) -> object:
-        return self._take(call, _claims(names, self._session(session), how), waits=False)
+        return self._take(call, _claims(names, self._session(call, session), how), waits=False)
 
     def renew_session(self, call: Call, session: int) -> None:
-        lease = self._session(session)
+        lease = self._session(call, session)
         lease.trust = call.start_timer(TRUSTED_SHARE * lease.ttl)
 
     def end_session(self, call: Call, session: int, *, is_block: bool = False) -> object:
-        """Return the calls of `on_lost`, which only the loss of the whole lease causes. A block reports any loss."""
+        """Return how often `on_lost` was called, which needs the loss of the whole lease. A block reports any loss."""
         self._advance(call)
         lease = self.sessions.pop(session, None)
         own = [claim for claims in self.in_use.values() for claim in claims if claim.lease is lease]
@@ -393,7 +400,7 @@ class LocksSpecification(Specification):
             lock.remove([claim for claim in lock.holders if claim.lease is lease], "released")
         if is_block and (was_lost or ((lease is None or lease.has_lost_a_lock) and call.may())):
             raise Refused("LEASE_LOST", type="LeaseLost")
-        return []
+        return Between(0, 1) if lease and lease.may_have_ended else 0
 
     # Using a token, from any process
 
