@@ -85,11 +85,12 @@ class Stream:
 
         The record is queued as soon as you call this, and each partition stores records in call order. Records with the
         same `key` go to the same partition; batches of records without a key rotate among the partitions. An explicit
-        `partition` overrides both. `time` is a datetime or Unix time, by default now. In a compacted topic, a `value`
-        of None is a tombstone for its key.
+        `partition` overrides both. `time` is a datetime or Unix time, by default now. In a compacted topic, a record
+        needs a `key`, and a `value` of None is a tombstone for it.
 
-        Raises Overloaded if too many records are waiting to be sent. After UnknownOutcome, the record may or may not
-        have been stored. The deadline includes the wait behind earlier records.
+        Raises InvalidArgument if the record breaks a rule of the topic, and Overloaded if too many records are waiting
+        to be sent. After UnknownOutcome, the record may or may not have been stored. The deadline includes the wait
+        behind earlier records.
 
         The result is a future. It needs no task, and `asyncio.ensure_future` accepts it where `create_task` does not.
         """

@@ -9,6 +9,8 @@ an account, that it belongs to. An append can be conditional on the offset of th
 Invariants:
 
 - A partition stores records in the order of the calls, because each shard has at most one request in flight.
+- A record that breaks a rule of its topic fails alone. The partition refuses its batch and those behind it, and their
+  other records return to the front of the queue.
 - No record is stored twice, because the client's session deduplicates retried requests.
 - A record's deadline includes its time in the queue. All records of a batch belong to one cohort (cohorts.py).
 """
@@ -25,8 +27,9 @@ from tenfold.client.stream.metadata import RecordPosition as RecordPosition
 from tenfold.client.stream.metadata import TopicMetadata, WaitingCall
 from tenfold.client.stream.topics import AGGREGATE_CHANGED, PARTITION_CLOSED, UNKNOWN_PARTITION, Topics
 from tenfold.cluster.errors import Code, TenfoldError, invalid, not_found
-from tenfold.cluster.formats.record_batches import BatchBuilder, RecordFields, murmur2
-from tenfold.proto.gen.stream_pb2 import StreamOp, StreamOpResult
+from tenfold.cluster.formats.record_batches import BatchBuilder, RecordFields, murmur2, pack, summarise, unpack
+from tenfold.cluster.formats.record_rules import batch_bytes_max, find_violation
+from tenfold.proto.gen.stream_pb2 import StreamOp, StreamOpResult, StreamRefusal
 
 BATCH_BYTES = 256 * 1024
 """A batch of this size is full. A reader always receives whole batches, even if it needs only one record."""
@@ -96,6 +99,32 @@ class PendingBatch:
                 if not future.done():
                     # This runs for every record, and takes a third of the time of RecordPosition(...).
                     future.set_result(tuple.__new__(RecordPosition, (partition, offset)))
+
+    def repack(self, refusal: StreamRefusal) -> list[PendingBatch]:
+        """Fail the records that break the topic's rules, and return the others in batches that keep them."""
+        stored = unpack(self.records.build())
+        records: list[RecordFields] = [(record.time_ms, record.key, record.value, record.headers) for record in stored]
+        if self.event is not None:  # The events of one call stay together.
+            return [] if self._fail_if_invalid(records, self.futures[0], refusal) else [self]
+        bytes_max = batch_bytes_max(refusal.rules, BATCH_BYTES)
+        batches: list[PendingBatch] = []
+        for record, future in zip(records, self.futures, strict=True):
+            if self._fail_if_invalid([record], future, refusal):
+                continue
+            if not batches or not batches[-1].records.add_if_fits(record, bytes_max):
+                batches.append(PendingBatch(self.topic, self.partition, self.cohort, event=None))
+                batches[-1].records.add(*record)
+            batches[-1].futures.append(future)
+        return batches
+
+    def _fail_if_invalid(
+        self, records: Sequence[RecordFields], future: asyncio.Future[RecordPosition], refusal: StreamRefusal
+    ) -> bool:
+        """Fail one call if its records break a rule even in a batch of their own, and return whether they do."""
+        summary = summarise({time_ms for time_ms, *_ in records}, lacks_key=records[0][KEY_POSITION] is None)
+        if (violation := find_violation(refusal.rules, len(pack(records)), summary, refusal.now_ms)) is not None:
+            _fail(future, invalid("record", f"refused by topic {self.topic!r}: {violation.message}"))
+        return violation is not None
 
     def fail(self, error: TenfoldError) -> None:
         """Fail the futures of all records in the batch."""
@@ -296,7 +325,7 @@ class Producer:
         try:
             while queue:
                 in_flight = self._in_flight[shard] = self._take_request(queue)
-                await self._send_request(shard, in_flight)
+                queue.extendleft(reversed(await self._send_request(shard, in_flight)))
                 del self._in_flight[shard]
         finally:
             del self._queues[shard]  # The next batch for this shard then starts a new task.
@@ -315,27 +344,39 @@ class Producer:
             batches.append(batch)
             size += len(batch.records.body)
             self._close_batch(batch)
+            if len(batches) == QUEUED_BATCHES_MAX:  # A topic's size limit can split a few batches into many.
+                break
         return batches
 
-    async def _send_request(self, shard: int, batches: Sequence[PendingBatch]) -> None:
-        """Append batches in one log entry, and complete their futures. A missing right fails only its own topic."""
-        now = self._context.clock.monotonic()
-        deadline_s = max([batch.cohort.remaining_s(now) for batch in batches])
+    async def _send_request(self, shard: int, batches: Sequence[PendingBatch]) -> list[PendingBatch]:
+        """Append batches in one log entry, and complete their futures. Return the batches that must be sent again.
+
+        A missing right fails only its own topic.
+        """
+        now = self._context.clock.monotonic
+        deadline_s = max([batch.cohort.remaining_s(now()) for batch in batches])
+        repacked: list[PendingBatch] = []
         try:
             results = await self._topics.run(shard, *[batch.to_op() for batch in batches], deadline_s=deadline_s)
         except TenfoldError as error:
             topics = dict.fromkeys(batch.topic for batch in batches)  # an ordered set
             if error.code is Code.PERMISSION_DENIED and len(topics) > 1:
                 for topic in topics:
-                    await self._send_request(shard, [batch for batch in batches if batch.topic == topic])
+                    repacked += await self._send_request(shard, [batch for batch in batches if batch.topic == topic])
             else:
                 for batch in batches:
                     batch.fail(error)
-            return
+            return repacked
         for batch, result in zip(batches, results, strict=True):
             if result.error == UNKNOWN_PARTITION:  # The topic was dropped, so its cached partition count is wrong.
                 self._metadata.pop(batch.topic, None)
-            batch.resolve(result)
+            if not result.HasField("refusal"):
+                batch.resolve(result)
+            elif batch.cohort.remaining_s(now()) > 0:
+                repacked += batch.repack(result.refusal)
+            else:
+                batch.fail(deadline_error(in_doubt=False, last_error=None, shard=shard))
+        return repacked
 
 
 def _topic_dropped_error(topic: str) -> TenfoldError:

@@ -10,13 +10,14 @@ The format is specified at https://kafka.apache.org/documentation/#recordbatch.
 
 import re
 import struct
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence, Set
 from contextlib import contextmanager, suppress
 from functools import lru_cache
 from typing import NamedTuple
 
 from tenfold.cluster.errors import SHOWN_NAME_CHARS_MAX, invalid
 from tenfold.cluster.pieces import Pieces, run_at_once
+from tenfold.proto.gen.stream_pb2 import StreamRecords
 
 HEADER = struct.Struct(">qiibIhiqqqhii")
 """The layout of `BatchHeader`."""
@@ -57,6 +58,7 @@ LZ4_INDEPENDENT_BLOCKS = 0x20
 
 NO_PRODUCER = (-1, -1, -1)
 """The producer id, epoch and sequence number of a batch from a producer that is not idempotent."""
+NO_TIMESTAMP = -1
 
 TOPIC_NAME = re.compile(r"(?!\.\.?\Z)[A-Za-z0-9._-]{1,249}\Z")
 CATALOG_KEY = b"{streams}"
@@ -186,6 +188,17 @@ class BatchBuilder:
             self.max_time_ms = time_ms
         self.body += _encode_record(time_ms - self.base_time_ms, self.count, key, value, headers)
         self.count += 1
+
+    def add_if_fits(self, record: RecordFields, batch_bytes_max: int) -> bool:
+        """Append a record and return True, unless it is not the first and the uncompressed batch would be too large."""
+        size, max_time_ms = len(self.body), self.max_time_ms
+        self.add(*record)
+        if self.count == 1 or HEADER.size + len(self.body) <= batch_bytes_max:
+            return True
+        del self.body[size:]
+        self.count -= 1
+        self.max_time_ms = max_time_ms
+        return False
 
     def build(
         self, codec: int = UNCOMPRESSED, producer: tuple[int, int, int] = NO_PRODUCER, *, transactional: bool = False
@@ -389,30 +402,44 @@ def is_valid_batch(data: bytes | None, *, control: bool = False) -> bool:
     )
 
 
-def check_records(batch: bytes) -> Pieces[None]:
-    """Raise ValueError unless the records of a produced batch can be decoded and have consecutive offsets."""
+def check_records(batch: bytes) -> Pieces[StreamRecords]:
+    """Summarise the records of a produced batch. Raises ValueError unless they decode and have consecutive offsets."""
     header = read_header(batch)
     if header.record_count > RECORDS_MAX:
         raise ValueError(f"the batch has {header.record_count} records, at most {RECORDS_MAX}")
-    if header.codec == UNCOMPRESSED and _has_only_plain_records(batch, header):
-        return
+    if header.codec == UNCOMPRESSED and (summary := _summarise_plain_records(batch, header)) is not None:
+        return summary
+    times_ms = set()
+    lacks_key = False
     with _reading(batch, "", 0) as records:
         for offset, record in enumerate(records, header.base_offset):
             if record.offset != offset:
                 raise ValueError(f"record {offset} has the offset {record.offset}")
+            times_ms.add(record.time_ms)
+            if record.key is None:
+                lacks_key = True
             if (offset + 1) % PIECE_RECORDS == 0:
                 yield
+    return summarise(times_ms, lacks_key=lacks_key)
 
 
-def _has_only_plain_records(batch: bytes, header: BatchHeader) -> bool:
-    """Return whether all records are well formed, have no headers, and have only varints of one or two bytes.
+def summarise(times_ms: Set[int], *, lacks_key: bool) -> StreamRecords:
+    """Return the summary of records with these timestamps."""
+    present = times_ms - {NO_TIMESTAMP} or {NO_TIMESTAMP}
+    return StreamRecords(lacks_key=lacks_key, earliest_ms=min(present), latest_ms=max(present))
+
+
+def _summarise_plain_records(batch: bytes, header: BatchHeader) -> StreamRecords | None:
+    """Return None unless all records are well formed, have no headers, and have only varints of one or two bytes.
 
     This is the usual case of `check_records`. It runs for every produced record, so it decodes varints inline, and
     keeps them in zigzag form: 1 stands for None, and any other odd number is negative.
     """
     if 2 * header.record_count > _SHORT_VARINT_MAX:
-        return False
+        return None
     position = HEADER.size
+    time_deltas = set()
+    lacks_key = False
     try:
         for expected_delta in range(0, 2 * header.record_count, 2):
             size = batch[position]
@@ -421,10 +448,13 @@ def _has_only_plain_records(batch: bytes, header: BatchHeader) -> bool:
                 size += (batch[position] - 1) << 7
             end = position + 1 + (size >> 1)
             position += 3  # past the size, the attributes and the first byte of the time
-            if batch[position - 1] > 0x7F:
+            time_delta = batch[position - 1]
+            if time_delta > 0x7F:
                 if batch[position] > 0x7F:
-                    return False
+                    return None
+                time_delta += (batch[position] - 1) << 7
                 position += 1
+            time_deltas.add(time_delta)
             delta = batch[position]
             if delta > 0x7F:
                 position += 1
@@ -437,12 +467,19 @@ def _has_only_plain_records(batch: bytes, header: BatchHeader) -> bool:
                 value_size += (batch[position] - 1) << 7
             position += 2 + (value_size >> 1)
             if position != end or delta != expected_delta or batch[end - 1] or key_size > 0x7F:
-                return False
-            if size > _SHORT_VARINT_MAX or size & 1 or value_size & 1 or (key_size != 1 and key_size & 1):
-                return False
+                return None
+            if size > _SHORT_VARINT_MAX or size & 1 or value_size & 1:
+                return None
+            if key_size & 1:
+                if key_size != 1:
+                    return None
+                lacks_key = True
     except IndexError:
-        return False
-    return position == len(batch) and abs(header.base_time_ms) < _INT64_MAX - _SHORT_VARINT_MAX
+        return None
+    if position != len(batch) or abs(header.base_time_ms) >= _INT64_MAX - _SHORT_VARINT_MAX:
+        return None
+    times_ms = {header.base_time_ms + ((delta >> 1) ^ -(delta & 1)) for delta in time_deltas}
+    return summarise(times_ms, lacks_key=lacks_key)
 
 
 def has_valid_checksum(batch: bytes) -> bool:

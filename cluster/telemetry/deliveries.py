@@ -56,4 +56,5 @@ def _describe_backlog(backlog: Backlog) -> str:
 
 def _describe_discarded(discarded: DiscardedMessages) -> str:
     count = format_count(discarded.count, "message")
-    return f"{count} for {discarded.destination} discarded, the last {discarded.age_s:,.0f} s ago: it did not exist"
+    cause = "it did not exist or refused them"
+    return f"{count} for {discarded.destination} discarded, the last {discarded.age_s:,.0f} s ago: {cause}"

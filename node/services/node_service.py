@@ -51,6 +51,7 @@ from tenfold.node.services.relay import Relay
 from tenfold.node.services.watch_limits import WatchLimits
 from tenfold.proto.gen import entry_pb2, meta_pb2, node_pb2
 from tenfold.proto.gen.kv_pb2 import KvCommand
+from tenfold.proto.gen.stream_pb2 import StreamCommand
 
 DEFAULT_WATCHED_SERVICE = "kv"
 """The service of a watch request that names none."""
@@ -386,6 +387,8 @@ class NodeService:
         command, writes = service.command(body, sub.shard, self._shards.data_shards)
         if type(command) is KvCommand and command.HasField("delete_prefix"):
             command, writes = plan_prefix_deletion(command.delete_prefix, replica, self._limits)
+            body = command.SerializeToString()
+        elif type(command) is StreamCommand:  # The validation has added a summary to each batch.
             body = command.SerializeToString()
         request = entry_pb2.Request(
             capability=sub.capability,

@@ -160,6 +160,7 @@ class StreamOp(_message.Message):
     SWEPT_FIELD_NUMBER: _builtins.int
     FURTHER_PARTITIONS_FIELD_NUMBER: _builtins.int
     KEEPS_ORDER_FIELD_NUMBER: _builtins.int
+    RECORDS_FIELD_NUMBER: _builtins.int
     kind: Global___StreamOp.Kind.ValueType
     topic: _builtins.str
     partition: _builtins.int
@@ -203,6 +204,12 @@ class StreamOp(_message.Message):
     def further_partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___StreamPartitionName]:
         """JOIN: these partitions are added too. It is set only once every node knows it."""
 
+    @_builtins.property
+    def records(self) -> Global___StreamRecords:
+        """APPEND: the node that receives the batch fills this in, and the partition then enforces its topic's rules. The
+        logs of releases up to 0.12.0 lack it.
+        """
+
     def __init__(
         self,
         *,
@@ -224,10 +231,11 @@ class StreamOp(_message.Message):
         swept: _builtins.bool = ...,
         further_partitions: _abc.Iterable[Global___StreamPartitionName] | None = ...,
         keeps_order: _builtins.bool = ...,
+        records: Global___StreamRecords | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_expected", b"_expected", "_leader_epoch", b"_leader_epoch", "expected", b"expected", "leader_epoch", b"leader_epoch"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_expected", b"_expected", "_leader_epoch", b"_leader_epoch", "expected", b"expected", "leader_epoch", b"leader_epoch", "records", b"records"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected", b"_expected", "_leader_epoch", b"_leader_epoch", "aggregate", b"aggregate", "always_marked", b"always_marked", "data", b"data", "epoch", b"epoch", "expected", b"expected", "further_partitions", b"further_partitions", "keeps_order", b"keeps_order", "kind", b"kind", "leader_epoch", b"leader_epoch", "name", b"name", "number", b"number", "offset", b"offset", "partition", b"partition", "producer", b"producer", "records_outcome", b"records_outcome", "starts_at_zero", b"starts_at_zero", "swept", b"swept", "topic", b"topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected", b"_expected", "_leader_epoch", b"_leader_epoch", "aggregate", b"aggregate", "always_marked", b"always_marked", "data", b"data", "epoch", b"epoch", "expected", b"expected", "further_partitions", b"further_partitions", "keeps_order", b"keeps_order", "kind", b"kind", "leader_epoch", b"leader_epoch", "name", b"name", "number", b"number", "offset", b"offset", "partition", b"partition", "producer", b"producer", "records", b"records", "records_outcome", b"records_outcome", "starts_at_zero", b"starts_at_zero", "swept", b"swept", "topic", b"topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__expected: _TypeAlias = _typing.Literal["expected"]  # noqa: Y015
     _WhichOneofArgType__expected: _TypeAlias = _typing.Literal["_expected", b"_expected"]  # noqa: Y015
@@ -239,6 +247,112 @@ class StreamOp(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__leader_epoch) -> _WhichOneofReturnType__leader_epoch | None: ...
 
 Global___StreamOp: _TypeAlias = StreamOp  # noqa: Y015
+
+@_typing.final
+class StreamRecords(_message.Message):
+    """What a topic's rules need to know about the records of a batch."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LACKS_KEY_FIELD_NUMBER: _builtins.int
+    EARLIEST_MS_FIELD_NUMBER: _builtins.int
+    LATEST_MS_FIELD_NUMBER: _builtins.int
+    IS_ACCEPTED_FIELD_NUMBER: _builtins.int
+    lacks_key: _builtins.bool
+    """at least one has no key"""
+    earliest_ms: _builtins.int
+    """the range of their timestamps; both are -1 if none has one"""
+    latest_ms: _builtins.int
+    is_accepted: _builtins.bool
+    """the leader has checked the rules, because nobody would learn of a later refusal"""
+    def __init__(
+        self,
+        *,
+        lacks_key: _builtins.bool = ...,
+        earliest_ms: _builtins.int = ...,
+        latest_ms: _builtins.int = ...,
+        is_accepted: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["earliest_ms", b"earliest_ms", "is_accepted", b"is_accepted", "lacks_key", b"lacks_key", "latest_ms", b"latest_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StreamRecords: _TypeAlias = StreamRecords  # noqa: Y015
+
+@_typing.final
+class StreamRules(_message.Message):
+    """A topic's rules for records, which follow from its settings. See cluster/formats/record_rules.py."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NEEDS_KEY_FIELD_NUMBER: _builtins.int
+    USES_APPEND_TIME_FIELD_NUMBER: _builtins.int
+    BATCH_BYTES_MAX_FIELD_NUMBER: _builtins.int
+    BEFORE_MS_MAX_FIELD_NUMBER: _builtins.int
+    AFTER_MS_MAX_FIELD_NUMBER: _builtins.int
+    needs_key: _builtins.bool
+    uses_append_time: _builtins.bool
+    batch_bytes_max: _builtins.int
+    before_ms_max: _builtins.int
+    after_ms_max: _builtins.int
+    def __init__(
+        self,
+        *,
+        needs_key: _builtins.bool = ...,
+        uses_append_time: _builtins.bool = ...,
+        batch_bytes_max: _builtins.int | None = ...,
+        before_ms_max: _builtins.int | None = ...,
+        after_ms_max: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_after_ms_max", b"_after_ms_max", "_batch_bytes_max", b"_batch_bytes_max", "_before_ms_max", b"_before_ms_max", "after_ms_max", b"after_ms_max", "batch_bytes_max", b"batch_bytes_max", "before_ms_max", b"before_ms_max"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_after_ms_max", b"_after_ms_max", "_batch_bytes_max", b"_batch_bytes_max", "_before_ms_max", b"_before_ms_max", "after_ms_max", b"after_ms_max", "batch_bytes_max", b"batch_bytes_max", "before_ms_max", b"before_ms_max", "needs_key", b"needs_key", "uses_append_time", b"uses_append_time"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__after_ms_max: _TypeAlias = _typing.Literal["after_ms_max"]  # noqa: Y015
+    _WhichOneofArgType__after_ms_max: _TypeAlias = _typing.Literal["_after_ms_max", b"_after_ms_max"]  # noqa: Y015
+    _WhichOneofReturnType__batch_bytes_max: _TypeAlias = _typing.Literal["batch_bytes_max"]  # noqa: Y015
+    _WhichOneofArgType__batch_bytes_max: _TypeAlias = _typing.Literal["_batch_bytes_max", b"_batch_bytes_max"]  # noqa: Y015
+    _WhichOneofReturnType__before_ms_max: _TypeAlias = _typing.Literal["before_ms_max"]  # noqa: Y015
+    _WhichOneofArgType__before_ms_max: _TypeAlias = _typing.Literal["_before_ms_max", b"_before_ms_max"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__after_ms_max) -> _WhichOneofReturnType__after_ms_max | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__batch_bytes_max) -> _WhichOneofReturnType__batch_bytes_max | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__before_ms_max) -> _WhichOneofReturnType__before_ms_max | None: ...
+
+Global___StreamRules: _TypeAlias = StreamRules  # noqa: Y015
+
+@_typing.final
+class StreamRefusal(_message.Message):
+    """Why a batch was not appended: it breaks a rule, or an earlier batch of its command and its partition does."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MESSAGE_FIELD_NUMBER: _builtins.int
+    RULES_FIELD_NUMBER: _builtins.int
+    NOW_MS_FIELD_NUMBER: _builtins.int
+    message: _builtins.str
+    now_ms: _builtins.int
+    """the Unix time with which the timestamps were compared"""
+    @_builtins.property
+    def rules(self) -> Global___StreamRules: ...
+    def __init__(
+        self,
+        *,
+        message: _builtins.str = ...,
+        rules: Global___StreamRules | None = ...,
+        now_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["rules", b"rules"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["message", b"message", "now_ms", b"now_ms", "rules", b"rules"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StreamRefusal: _TypeAlias = StreamRefusal  # noqa: Y015
 
 @_typing.final
 class StreamPartitionName(_message.Message):
@@ -511,6 +625,7 @@ class StreamOpResult(_message.Message):
     TRANSACTION_FIELD_NUMBER: _builtins.int
     NUMBER_FIELD_NUMBER: _builtins.int
     SKIPPED_FIELD_NUMBER: _builtins.int
+    REFUSAL_FIELD_NUMBER: _builtins.int
     error: _builtins.int
     """Kafka's error code, or 1000 if `expected` does not match, or 1001 if an earlier batch of the producer is missing.
     For SET, a mismatch of `expected` is 1002.
@@ -525,6 +640,10 @@ class StreamOpResult(_message.Message):
     """APPEND: the size of the partition's gaps before `offset`"""
     @_builtins.property
     def transaction(self) -> Global___StreamTransaction: ...
+    @_builtins.property
+    def refusal(self) -> Global___StreamRefusal:
+        """APPEND: set along with `error` if the topic's rules are the cause"""
+
     def __init__(
         self,
         *,
@@ -533,10 +652,11 @@ class StreamOpResult(_message.Message):
         transaction: Global___StreamTransaction | None = ...,
         number: _builtins.int = ...,
         skipped: _builtins.int = ...,
+        refusal: Global___StreamRefusal | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["transaction", b"transaction"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["refusal", b"refusal", "transaction", b"transaction"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "number", b"number", "offset", b"offset", "skipped", b"skipped", "transaction", b"transaction"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "number", b"number", "offset", b"offset", "refusal", b"refusal", "skipped", b"skipped", "transaction", b"transaction"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,4 +1,4 @@
-"""Counts the deliveries that a shard has discarded because their destination no longer exists.
+"""Counts the deliveries that a shard has discarded because their destination no longer exists, or refuses them.
 
 Keeping them would fill the disk, and would put old messages into a later queue or topic of the same name. `status`
 reports the counts instead. The table is created with its first row, so that other shards do not pay for it.

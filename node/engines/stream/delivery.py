@@ -7,13 +7,21 @@ has. No delivery needs the catalog's shard.
 """
 
 from tenfold.cluster.formats.record_batches import partition_name, partition_of_key
+from tenfold.cluster.formats.record_rules import Violation, find_violation, rules_of
 from tenfold.cluster.ports import ReadView
 from tenfold.node.engines.stream import keys
 from tenfold.proto.gen.stream_group_pb2 import GroupRow
-from tenfold.proto.gen.stream_pb2 import StreamPartition
+from tenfold.proto.gen.stream_pb2 import StreamOp, StreamPartition
 
 HOPS_MAX = 4
 """Partitions disagree about their count during a change. After this many hops, any open one keeps the record."""
+
+
+def find_delivery_violation(append: StreamOp, view: ReadView) -> Violation | None:
+    """Return the rule of its topic that a delivered record breaks. Its timestamp is valid however late it arrives."""
+    stored = view.get(keys.PARTITION + partition_name(append.topic, append.partition)) or b""
+    rules = rules_of(StreamPartition.FromString(stored).settings)
+    return find_violation(rules, len(append.data), append.records, now_ms=append.records.latest_ms)
 
 
 def choose_partition(record: GroupRow, hops: int, view: ReadView) -> int | None:

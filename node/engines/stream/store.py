@@ -24,11 +24,11 @@ from types import MappingProxyType
 import apsw
 
 from tenfold.cluster.errors import Code, TenfoldError, invalid
-from tenfold.cluster.formats.record_batches import pack, partition_name, validate_topic_name
+from tenfold.cluster.formats.record_batches import pack, partition_name, summarise, validate_topic_name
 from tenfold.node.engines.database.base import BaseStore, CallContext
 from tenfold.node.engines.database.batched_migrations import BatchedMigration
 from tenfold.node.engines.database.discards import record_discard
-from tenfold.node.engines.stream.delivery import choose_partition
+from tenfold.node.engines.stream.delivery import choose_partition, find_delivery_violation
 from tenfold.node.engines.stream.roster import Roster, Rosters
 from tenfold.proto.gen.stream_group_pb2 import (
     GroupAnswer,
@@ -320,7 +320,7 @@ number INTEGER, news INTEGER,
 
         This belongs to no group. Other services send it through their transactional outbox, to publish a record
         exactly once as part of their own commit. Such a record is forwarded if its key now belongs to another
-        partition, and is counted as discarded if its topic does not exist.
+        partition, and is counted as discarded if its topic does not exist or refuses it.
         """
         for row in op.rows:
             if call.database.must_apply and _redirect_record(row, op.hops, call):
@@ -329,6 +329,13 @@ number INTEGER, news INTEGER,
             headers = ()
             batch = pack([(time_ms, row.name, row.value, headers)])
             append = StreamOp(kind=StreamOp.APPEND, topic=row.topic, partition=row.partition, data=batch)
+            append.records.CopyFrom(summarise({time_ms}, lacks_key=False))
+            if (violation := find_delivery_violation(append, call.database.view_of("stream"))) is not None:
+                if not call.database.must_apply:
+                    raise invalid("rows", violation.message)
+                record_discard(call.database.sql, f"topic {row.topic}", call.now_ms)
+                continue
+            append.records.is_accepted = True
             # `puts` grows with each record, so no record replaces another one of the same commit.
             unique_name = b"record %d" % len(call.database.puts)
             _apply_in_same_entry(unique_name, append, call)

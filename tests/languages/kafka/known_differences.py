@@ -69,7 +69,10 @@ KNOWN_DIFFERENCES = {
         # Both refuse these.
         "invalid topic": error("INVALID_TOPIC_EXCEPTION", "UNKNOWN_TOPIC_OR_PARTITION"),
         "alter to retention.ms=None": error("INVALID_REQUEST", "INVALID_CONFIG"),
-        # These configs have no effect here, so the values and names that Kafka 3 allows are still accepted.
+        # There are no segment files to preallocate.
+        "create with preallocate=TRUE": error("NONE", "INVALID_CONFIG"),
+        "alter to preallocate=TRUE": error("NONE", "INVALID_CONFIG"),
+        # The values and names that Kafka 3 allows are still accepted.
         "create with segment.bytes=1000": error("INVALID_CONFIG", "NONE"),
         "alter to segment.bytes=1000": error("INVALID_CONFIG", "NONE"),
         "default of message.downconversion.enable": "value: Kafka None, Tenfold ['true', 1]",

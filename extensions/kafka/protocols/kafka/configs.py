@@ -15,6 +15,12 @@ from typing import NamedTuple, Protocol
 from kio.schema.errors import ErrorCode
 from kio.static.primitive import i8
 
+from tenfold.cluster.formats.record_rules import (
+    MAX_MESSAGE_BYTES,
+    TIMESTAMP_AFTER_MAX,
+    TIMESTAMP_BEFORE_MAX,
+    TIMESTAMP_TYPE,
+)
 from tenfold.extensions.kafka.protocols.kafka.errors import KafkaError
 from tenfold.proto.gen.stream_pb2 import StreamConfig, StreamSettings
 
@@ -27,6 +33,7 @@ SOURCE_DEFAULT = i8(5)
 
 BATCH_BYTES_MAX = 1024 * 1024 + 12
 """Kafka's default `message.max.bytes`: 1 MiB and the offset and length of a batch."""
+DEFAULT_AFTER_MS_MAX = 3_600_000
 RETENTION_MAX = 1 << 60
 """Longer retentions are capped, so that adding a time to them cannot overflow."""
 QUOTED_LENGTH_MAX = 100
@@ -36,12 +43,8 @@ POLICY = "cleanup.policy"
 RETENTION_MS = "retention.ms"
 RETENTION_BYTES = "retention.bytes"
 MIN_IN_SYNC = "min.insync.replicas"
-MAX_MESSAGE_BYTES = "max.message.bytes"
 MIN_LAG = "min.compaction.lag.ms"
 MAX_LAG = "max.compaction.lag.ms"
-TIMESTAMP_TYPE = "message.timestamp.type"
-TIMESTAMP_BEFORE_MAX = "message.timestamp.before.max.ms"
-TIMESTAMP_AFTER_MAX = "message.timestamp.after.max.ms"
 
 
 class ConfigType(IntEnum):
@@ -129,8 +132,8 @@ def _is_cleanup_policy(value: str) -> bool:
 
 
 ONLY_THE_DEFAULT = "Only the default is supported."
-NO_SEGMENTS = "Stored only. Partitions have no segment or index files, and each batch expires by itself."
-ALWAYS_SYNCED = "Stored only. Every batch is synced to disk before it is acknowledged."
+NO_SEGMENTS = "Every value is met: each batch is indexed, and expires, by itself."
+ALWAYS_SYNCED = "Every value is met: each batch is synced to disk before it is acknowledged."
 TOPIC_CONFIGS: Mapping[str, Config] = MappingProxyType(
     {
         POLICY: Config(
@@ -155,14 +158,13 @@ TOPIC_CONFIGS: Mapping[str, Config] = MappingProxyType(
         ),
         TIMESTAMP_TYPE: _choice(["CreateTime", "LogAppendTime"], "Whether the producer or the broker sets timestamps."),
         TIMESTAMP_BEFORE_MAX: _integer("How far in the past a record's timestamp may be.", default=LONG_MAX, low=0),
-        TIMESTAMP_AFTER_MAX: _integer("How far in the future a record's timestamp may be.", default=3_600_000, low=0),
-        MIN_IN_SYNC: _integer("At most a majority, which every write needs anyway.", default=1, low=1, high=INT_MAX),
-        "compression.type": _choice(
-            ["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"],
-            "Stored only. Batches keep the compression that their producer chose.",
+        TIMESTAMP_AFTER_MAX: _integer(
+            "How far in the future a record's timestamp may be.", default=DEFAULT_AFTER_MS_MAX, low=0
         ),
-        "unclean.leader.election.enable": _boolean("false", "Stored only. A leader always has every record."),
-        "message.downconversion.enable": _boolean("true", "Stored only. The old message formats are not served."),
+        MIN_IN_SYNC: _integer("At most a majority, which every write needs anyway.", default=1, low=1, high=INT_MAX),
+        "compression.type": _fixed(ConfigType.STRING, "producer"),
+        "unclean.leader.election.enable": _fixed(ConfigType.BOOLEAN, "false"),
+        "message.downconversion.enable": _boolean("true", "As in Kafka 4, the old message formats are not served."),
         "flush.messages": _integer(ALWAYS_SYNCED, default=LONG_MAX, low=1),
         "flush.ms": _integer(ALWAYS_SYNCED, default=LONG_MAX, low=0),
         "segment.bytes": _integer(NO_SEGMENTS, default=1 << 30, low=14, high=INT_MAX),
@@ -170,8 +172,8 @@ TOPIC_CONFIGS: Mapping[str, Config] = MappingProxyType(
         "segment.jitter.ms": _integer(NO_SEGMENTS, default=0, low=0),
         "segment.index.bytes": _integer(NO_SEGMENTS, default=10 << 20, low=4, high=INT_MAX),
         "index.interval.bytes": _integer(NO_SEGMENTS, default=4096, low=0, high=INT_MAX),
-        "file.delete.delay.ms": _integer(NO_SEGMENTS, default=60_000, low=0),
-        "preallocate": _boolean("false", NO_SEGMENTS),
+        "file.delete.delay.ms": _fixed(ConfigType.LONG, "60000"),
+        "preallocate": _fixed(ConfigType.BOOLEAN, "false"),
         "compression.gzip.level": _fixed(ConfigType.INT, "-1"),
         "compression.lz4.level": _fixed(ConfigType.INT, "9"),
         "compression.zstd.level": _fixed(ConfigType.INT, "3"),
@@ -202,12 +204,15 @@ def cleanup_policies(configs: Mapping[str, str]) -> list[str]:
 
 
 def stored_configs(settings: StreamSettings) -> dict[str, str]:
-    """Return the configs as Kafka clients set them. For the cleanup policy and retention, use `overrides`."""
-    return {config.name: config.value for config in settings.configs}
+    """Return the configs as Kafka clients set them. For the cleanup policy and retention, use `overrides`.
 
-
-def uses_append_time(settings: StreamSettings) -> bool:
-    return stored_configs(settings).get(TIMESTAMP_TYPE) == "LogAppendTime"
+    Values that releases up to 0.12.0 stored without effect, and that are refused now, are left out.
+    """
+    return {
+        config.name: config.value
+        for config in settings.configs
+        if config.name in TOPIC_CONFIGS and TOPIC_CONFIGS[config.name].accepts(config.value)
+    }
 
 
 def overrides(settings: StreamSettings) -> dict[str, str]:

@@ -24,13 +24,11 @@ from tenfold.cluster.formats.record_batches import (
     BatchHeader,
     partition_name,
     read_header,
-    with_append_time,
 )
 from tenfold.cluster.pieces import Pieces
 from tenfold.extensions.kafka.protocols.kafka.api import Caller
 from tenfold.extensions.kafka.protocols.kafka.batches import check_batch
 from tenfold.extensions.kafka.protocols.kafka.broker import Broker, TopicPartition
-from tenfold.extensions.kafka.protocols.kafka.configs import uses_append_time
 from tenfold.extensions.kafka.protocols.kafka.errors import Disconnect, KafkaError
 from tenfold.extensions.kafka.protocols.kafka.messages import NO_THROTTLE
 from tenfold.extensions.kafka.protocols.kafka.missing_batches import MissingBatches
@@ -69,6 +67,7 @@ class Append(NamedTuple):
     log_end_offset: int
     term: int
     is_gap_final: bool
+    uses_append_time: bool
     unverified: Producer | None = None
 
 
@@ -147,17 +146,18 @@ class ProduceHandler:
             raise KafkaError(ErrorCode.unknown_topic_or_partition)
         if self._broker.node.ready_loop.disk_full:
             raise KafkaError(ErrorCode.kafka_storage_error, "the disk is full")
-        batch = yield from check_batch(data.records or b"", request, partition.row.settings)
+        op = yield from check_batch(data.records or b"", request, partition.rules)
         if self._broker.local_leader(name) is not replica:  # The check of a large batch takes breaks.
             raise KafkaError(ErrorCode.not_leader_or_follower)
-        if uses_append_time(partition.row.settings):
-            batch = with_append_time(batch, self._broker.node.faults.clock.wall_ms())
-        op = StreamOp(topic=topic, partition=data.index, data=batch)  # The default kind is APPEND.
+        op.topic, op.partition = topic, data.index
         term = replica.core.term
-        header = read_header(batch)
+        header = read_header(op.data)
         arrival = self._missing_batches.note_arrival(op, header, term, replica.clock.time_ms)
         op.starts_at_zero = arrival.must_start_at_zero
-        append = Append(replica, op, header, partition.row.start, partition.end, term, arrival.is_gap_final)
+        uses_append_time = partition.rules.uses_append_time
+        append = Append(
+            replica, op, header, partition.row.start, partition.end, term, arrival.is_gap_final, uses_append_time
+        )
         is_in_transaction = header.producer_id in partition.open_transactions
         if not request.transactional_id or not header.attributes & TRANSACTIONAL:
             if is_in_transaction:
@@ -238,14 +238,13 @@ def _end_of(op: StreamOp, replica: Replica) -> StreamOpResult:
 
 def _append_time(append: Append, offset: int) -> datetime | None:
     """Return the broker's timestamp of an appended batch, if it has one. A duplicate has that of its original."""
-    if not append.header.attributes & LOG_APPEND_TIME:
+    if not append.uses_append_time:
         return None
     op, replica = append.op, append.replica
     query = StreamQuery(topic=op.topic, partition=op.partition, offset=offset, bytes_max=1)
     stored = stream_machine_of(replica).query(query, replica.state.view("stream"), replica.clock.time_ms).data
     is_stamped = stored and read_header(stored).attributes & LOG_APPEND_TIME
-    header = read_header(stored) if is_stamped else append.header
-    return datetime.fromtimestamp(header.max_time_ms / 1000, UTC)
+    return datetime.fromtimestamp(read_header(stored).max_time_ms / 1000, UTC) if is_stamped else None
 
 
 def _outcome(append: Append, result: StreamOpResult) -> Appended | KafkaError:
@@ -263,7 +262,7 @@ def _outcome(append: Append, result: StreamOpResult) -> Appended | KafkaError:
     if result.error == UNKNOWN_SEQUENCE:
         return KafkaError(ErrorCode.not_enough_replicas, "the producer's first batch has not arrived")
     if result.error != SEQUENCE_GAP:
-        return KafkaError(result.error)
+        return KafkaError(result.error, result.refusal.message or None)
     # The shard's clock records in `since_ms` when this replica began to lead.
     leader_for_ms = replica.clock.time_ms - replica.clock.since_ms
     may_be_filled = leader_for_ms < CLIENT_REQUEST_TIMEOUT_MS and not append.is_gap_final

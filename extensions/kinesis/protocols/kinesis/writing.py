@@ -21,7 +21,8 @@ from tenfold.client.stream.producer import BATCH_BYTES
 from tenfold.client.stream.reader import Reader
 from tenfold.client.stream.topics import BEYOND_END, PARTITION_CLOSED, Topics
 from tenfold.cluster.errors import Code, TenfoldError
-from tenfold.cluster.formats.record_batches import NO_PRODUCER, BatchBuilder
+from tenfold.cluster.formats.record_batches import HEADER, NO_PRODUCER, BatchBuilder, summarise
+from tenfold.cluster.formats.record_rules import batch_bytes_max, find_violation, rules_of
 from tenfold.extensions.aws.protocols.aws.operations import Json, idempotency_token
 from tenfold.extensions.kinesis.protocols.kinesis.errors import (
     THROUGHPUT_EXCEEDED,
@@ -72,6 +73,9 @@ def build_appends(stream: Stream, entries: Sequence[Json], invocation: str, now_
     batches: list[Batch] = []
     open_batches: dict[int, Batch] = {}
     request_bytes = 0
+    rules = rules_of(stream.settings)
+    bytes_max = batch_bytes_max(rules, BATCH_BYTES)
+    summary = summarise({now_ms}, lacks_key=False)
     for position, entry in enumerate(entries):
         key = entry["PartitionKey"].encode()
         data = base64.b64decode(entry["Data"])
@@ -80,10 +84,13 @@ def build_appends(stream: Stream, entries: Sequence[Json], invocation: str, now_
         _check_sizes(position, record_bytes, request_bytes)
         partition = stream.partition_for(_hash_key(key, entry.get("ExplicitHashKey")))
         batch = open_batches.get(partition)
-        if batch is None or len(batch.records.body) + record_bytes > BATCH_BYTES:
+        if batch is None or not batch.records.add_if_fits((now_ms, key, data, ()), bytes_max):
             batch = open_batches[partition] = Batch(partition)
             batches.append(batch)
-        batch.records.add(now_ms, key, data)
+            batch.records.add(now_ms, key, data)
+            # The partition would refuse it too, but other partitions would store their part of the request.
+            if violation := find_violation(rules, HEADER.size + len(batch.records.body), summary, now_ms):
+                raise invalid_argument(f"Stream {stream.name} refuses record {position + 1}: {violation.message}.")
         batch.positions.append(position)
     return [Append(_append_op(stream, batch, invocation), batch.positions) for batch in batches]
 
@@ -160,6 +167,8 @@ async def run_appends(topics: Topics, stream: Stream, appends: Sequence[Append])
                 if result.error == PARTITION_CLOSED:
                     entries.update(dict.fromkeys(append.positions))
                     continue
+                if result.HasField("refusal"):
+                    raise invalid_argument(f"Stream {stream.name} refuses a record: {result.refusal.message}.")
                 if result.error:
                     raise stream_not_found(stream.name)  # It was deleted after the lookup.
                 for shard_position, position in enumerate(append.positions, result.offset + result.skipped):

@@ -63,7 +63,7 @@ async def test_retention_also_deletes_the_newest_batch(kafka):
 async def test_every_config_reads_back_and_survives_other_changes(kafka):
     defaults = {name: config.default for name, config in TOPIC_CONFIGS.items()}
     assert await kafka.configs("in") == defaults
-    chosen = defaults | {"segment.bytes": "52428800", "compression.type": "lz4", RETENTION: "0"}
+    chosen = defaults | {"segment.bytes": "52428800", RETENTION: "0"}
     assert not (await kafka.create("t", chosen)).error_code
     assert not await kafka.error(ApiKey.CREATE_PARTITIONS, topics=[{"name": "t", "count": 2}])
     other_endpoint = Kafka(kafka.world, kafka.client, kafka.broker.node)
@@ -143,6 +143,10 @@ async def test_an_invalid_config_is_refused_by_name_and_changes_nothing(kafka):
         ("message.timestamp.type", "ArrivalTime"),
         ("min.cleanable.dirty.ratio", "1.5"),
         ("min.insync.replicas", "2"),
+        ("compression.type", "lz4"),
+        ("unclean.leader.election.enable", "true"),
+        ("preallocate", "true"),
+        ("file.delete.delay.ms", "0"),
         ("remote.storage.enable", "true"),
         ("local.retention.ms", "1000"),
         (POLICY, "archive"),
@@ -368,7 +372,7 @@ async def test_with_log_append_time_records_and_their_retry_get_one_time_from_th
     async with kafka_world() as kafka:
         await kafka.create("t", {"message.timestamp.type": "LogAppendTime", "message.timestamp.before.max.ms": "1"})
         data = [{"name": "t", "partition_data": [{"records": batch(5, 9, producer=(1, 0, 0))}]}]
-        before_ms = kafka.broker.node.faults.clock.wall_ms()
+        before_ms = kafka.broker.node.ports.clock.wall_ms()
         reported = []
         for _ in range(2):
             response = await kafka.call(ApiKey.PRODUCE, acks=-1, timeout=SECOND, topic_data=data)

@@ -16,7 +16,7 @@ from tenfold.extensions.kafka.protocols.kafka.errors import KafkaError
 from tenfold.extensions.kafka.protocols.kafka.groups import heartbeat_error, leave_group_error
 from tenfold.extensions.kafka.protocols.kafka.messages import ApiKey
 from tenfold.extensions.kafka.protocols.kafka.server import FRAME_BYTES_MAX, OTHER_FRAME_BYTES_MAX, KafkaServer
-from tenfold.proto.gen.stream_pb2 import StreamSettings
+from tenfold.proto.gen.stream_pb2 import StreamRules
 from tests.extensions.kafka.protocols.frame_client import Client
 
 HEARTBEAT = ApiKey.HEARTBEAT
@@ -143,5 +143,5 @@ def test_a_batch_of_too_many_records_is_refused_by_its_header():
     builder = BatchBuilder()
     builder.count = RECORDS_MAX + 1
     with pytest.raises(KafkaError) as refused:
-        run_at_once(check_batch(builder.build(), None, StreamSettings(compacted=True)))
+        run_at_once(check_batch(builder.build(), None, StreamRules(needs_key=True)))
     assert refused.value.code == ErrorCode.message_too_large

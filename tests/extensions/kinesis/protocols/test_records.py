@@ -11,7 +11,17 @@ import pytest
 from kio.schema.errors import ErrorCode
 
 from tenfold.cluster.errors import Code, TenfoldError
-from tenfold.cluster.formats.record_batches import GZIP, HEADER, LZ4, SNAPPY, ZSTD, _encode_batch, pack, read_header
+from tenfold.cluster.formats.record_batches import (
+    GZIP,
+    HEADER,
+    LZ4,
+    SNAPPY,
+    ZSTD,
+    _encode_batch,
+    check_records,
+    pack,
+    read_header,
+)
 from tenfold.extensions.kafka.protocols.kafka import batches
 from tenfold.extensions.kafka.protocols.kafka.messages import ApiKey
 from tenfold.extensions.kinesis.protocols.kinesis import service
@@ -172,7 +182,7 @@ async def test_a_batch_that_cannot_be_decoded_is_reported_with_the_number_at_whi
         valid = batch(1, 2, codec=GZIP)
         undecodable = _encode_batch(read_header(valid), valid[HEADER.size + 1 :])
         assert await kafka.produce("in", undecodable) == ErrorCode.invalid_record
-        monkeypatch.setattr(batches, "check_records", lambda batch: ())  # Releases up to 0.9.0 stored it.
+        monkeypatch.setattr(batches, "check_records", lambda _: check_records(valid))  # As releases up to 0.9.0 did.
         assert not await kafka.produce("in", undecodable)
         await kinesis.put("in", b"after")
         response = await kinesis.call("GetRecords", ShardIterator=await kinesis.iterator("in"))
@@ -226,3 +236,12 @@ async def test_iterators_and_retries_work_on_another_node_after_a_failover():
         assert await second.put("s", b"1", b"2", invocation="call") == numbers
         await second.put("s", b"3")
         assert await second.values(response["NextShardIterator"]) == [b"2", b"3"]
+
+
+async def test_a_put_keeps_the_size_limit_of_its_topic():
+    async with kinesis_world() as (kinesis, kafka):
+        assert not await kafka.alter("in", "max.message.bytes", "150")
+        refusal = await kinesis.refusal("PutRecords", StreamName="in", Records=[record(b"small"), record(bytes(100))])
+        assert refusal.startswith("InvalidArgumentException") and "record 2" in refusal and "bytes=150" in refusal
+        await kinesis.put("in", *[bytes(50)] * 3)
+        assert await kinesis.values(await kinesis.iterator("in")) == [bytes(50)] * 3

@@ -39,6 +39,7 @@ class StoreWorld:
         self.now_ms = 1_000_000
         self.leader = DatabaseMachine("txn", Participant)
         self.follower = DatabaseMachine("txn", Participant)
+        self.leader.view_of = lambda service: MemoryView()
         self.leader_view = MemoryView()
         self.follower_view = MemoryView()
 

@@ -75,6 +75,6 @@ async def test_discarded_messages_are_reported():
         await client.txn.send(world.source, delivery, client.txn.deadline(5))
         await world.advance_time(2)
         assert deliveries_text(statuses(world)) == [
-            f"2 messages for queue {queue} discarded, the last 2 s ago: it did not exist"
+            f"2 messages for queue {queue} discarded, the last 2 s ago: it did not exist or refused them"
         ]
         assert read_metrics(world) == {("tenfold_deliveries_discarded_total", str(world.source), f"queue {queue}"): 2}
