@@ -37,7 +37,6 @@ from tenfold.node.engines.stream.incremental_group import (
     IncrementalGroup,
     IncrementalMember,
 )
-from tenfold.node.engines.stream.kafka_sessions import NativeMembersError
 
 HEARTBEAT_INTERVAL = i32Timedelta.parse(timedelta(seconds=HEARTBEAT_INTERVAL_S))
 INCREMENTAL_MEMBER_TYPE = i8(1)
@@ -65,7 +64,7 @@ class IncrementalGroupHandlers:
         # A join reads the current list of topics, and other heartbeats accept a cached one. None means unavailable.
         all_topics = await self._topics.recent(age_s_max=0 if is_joining else RECENT_S)
         if is_joining:
-            await self._admit_member(request.group_id)
+            await self._coordinator.admit_member(request.group_id, SESSION_TIMEOUT_S)
         else:
             await self._coordinator.confirm_member(request.group_id, request.member_id)
         group = self._coordinator.incremental_group(request.group_id, is_joining=is_joining)
@@ -83,12 +82,6 @@ class IncrementalGroupHandlers:
             heartbeat_interval=HEARTBEAT_INTERVAL,
             assignment=None if result.assigned is None else _build_assignment(result.assigned),
         )
-
-    async def _admit_member(self, name: str) -> None:
-        try:
-            await self._coordinator.admit_member(name, SESSION_TIMEOUT_S)
-        except NativeMembersError as error:  # In this protocol, Kafka has this code for a group of another type.
-            raise KafkaError(ErrorCode.group_id_not_found, error.message) from None
 
     async def describe(self, request: ConsumerGroupDescribeRequest, caller: Caller) -> ConsumerGroupDescribeResponse:
         """Describe groups. Clients ask DescribeGroups about those that are not found here."""

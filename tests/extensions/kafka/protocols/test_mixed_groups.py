@@ -1,7 +1,7 @@
 """A group has either Kafka's consumers or native ones.
 
-The errors are those that Kafka has for a group of another type, which KAFKA-21726 (KIP-1403) lists:
-INCONSISTENT_GROUP_PROTOCOL for JoinGroup, and GROUP_ID_NOT_FOUND for a heartbeat of KIP-848.
+KAFKA-21726 says that Kafka answers JoinGroup with INCONSISTENT_GROUP_PROTOCOL for a group of another type. In KIP-848
+it uses GROUP_ID_NOT_FOUND, but librdkafka drops the message and would claim that the group does not exist.
 """
 
 import asyncio
@@ -71,7 +71,8 @@ async def test_kafka_clients_are_refused_until_the_native_session_has_expired():
         (part,) = await join_natively(kafka)
         assert await kafka.error(ApiKey.JOIN_GROUP, **CLASSIC_JOIN) == ErrorCode.inconsistent_group_protocol
         refusal = await kafka.call(ApiKey.CONSUMER_GROUP_HEARTBEAT, **INCREMENTAL_JOIN)
-        assert refusal.error_code == ErrorCode.group_id_not_found and "Tenfold's own client" in refusal.error_message
+        assert refusal.error_code == ErrorCode.inconsistent_group_protocol
+        assert "Tenfold's own client" in refusal.error_message
         assert await kafka.commit(5) == ErrorCode.unknown_member_id
         assert await kafka.error(ApiKey.DELETE_GROUPS, groups_names=["g"]) == ErrorCode.non_empty_group
         assert await kafka.error(ApiKey.OFFSET_DELETE, group_id="g", topics=[]) == ErrorCode.non_empty_group
