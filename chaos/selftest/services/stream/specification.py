@@ -232,7 +232,10 @@ class StreamsSpecification(Specification):
         partition: int | None = None,
     ) -> object:
         self.create(call, topic)
-        count = len(self._topic(call).partitions)
+        found = self._topic(call)
+        if key is None and found.compacted:
+            raise Refused("INVALID_ARGUMENT")
+        count = len(found.partitions)
         if partition is None:
             partition = call.either(range(count)) if key is None else self.hashes[key] % count
         elif partition >= count:
