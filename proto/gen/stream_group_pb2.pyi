@@ -49,6 +49,8 @@ class GroupOp(_message.Message):
         """renew the session that the group's Kafka members share, for at least `silent_ms`"""
         KAFKA_LEAVE: GroupOp._Kind.ValueType  # 8
         """end that session"""
+        SET_OFFSETS: GroupOp._Kind.ValueType  # 9
+        """store the offsets of `parts` from outside the group, which must have no members"""
 
     class Kind(_Kind, metaclass=_KindEnumTypeWrapper): ...
     BEAT: GroupOp.Kind.ValueType  # 0
@@ -69,6 +71,8 @@ class GroupOp(_message.Message):
     """renew the session that the group's Kafka members share, for at least `silent_ms`"""
     KAFKA_LEAVE: GroupOp.Kind.ValueType  # 8
     """end that session"""
+    SET_OFFSETS: GroupOp.Kind.ValueType  # 9
+    """store the offsets of `parts` from outside the group, which must have no members"""
 
     KIND_FIELD_NUMBER: _builtins.int
     MEMBER_FIELD_NUMBER: _builtins.int

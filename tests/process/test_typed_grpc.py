@@ -302,7 +302,12 @@ def test_a_group_shares_its_offsets_with_python_consumers(nodes, native):
     for method in ("Streams.CommitOffset", "Streams.FetchOffsets"):
         assert nodes[2].refusal(method, topic="missing", group="billing")[0] == "FAILED_PRECONDITION"
     assert (committed(nodes[2], "orders", "billing"), committed(nodes[2], "orders", "other")) == ({1: 2}, {})
-    assert [entered(each).value for each in native.stream.consume("orders", group="billing", idle=0.5)] == [b"2"]
+    values = []
+    for delivery in native.stream.consume("orders", group="billing", idle=0.5):
+        code, message = nodes[2].refusal("Streams.CommitOffset", **commit | {"offset": 3})
+        assert code == "FAILED_PRECONDITION" and "is in use by" in message
+        values.append(entered(delivery).value)
+    assert values == [b"2"]
     assert committed(nodes[0], "orders", "billing")[1] == 3
 
 

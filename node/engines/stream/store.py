@@ -265,6 +265,14 @@ number INTEGER, news INTEGER,
             self._write_rows(part, call)
         return result
 
+    def set_offsets(self, op: GroupOp, call: CallContext) -> GroupResult:
+        """Store offsets for a reader that is no member. Fails with the code CONDITION_FAILED if there are members."""
+        if self.has_native_members(call.key, call.now_ms) or self._has_session(call.key, KAFKA_SESSION, call.now_ms):
+            raise _other_members_error(call.key, "consumers that have joined it")
+        for part in op.parts:
+            self._commit_offset(part.topic, part.partition, part.offset, call)
+        return GroupResult()
+
     def _write_rows(self, part: GroupPart, call: CallContext) -> None:
         """Store the rows of a partition that have a value, and delete those that have none."""
         for row in part.rows:

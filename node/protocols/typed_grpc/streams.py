@@ -4,14 +4,14 @@ Each function implements the method of the same name by calling the Python clien
 """
 
 from tenfold.client.client import Client
-from tenfold.client.embedding import EmbeddedClient
-from tenfold.client.stream.topics import BEYOND_END
+from tenfold.client.stream.topics import BEYOND_END, GroupStoreClient
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.validation import require_in_range
 from tenfold.node.engines.stream.keys import NAME_BYTES_MAX, is_valid_name
 from tenfold.node.protocols.typed_grpc.conversions import seconds
 from tenfold.proto.gen import api_pb2 as api
-from tenfold.proto.gen.stream_pb2 import StreamOp, StreamQuery
+from tenfold.proto.gen.stream_group_pb2 import GroupOp, GroupPart
+from tenfold.proto.gen.stream_pb2 import StreamQuery
 
 
 async def create_topic(client: Client, request: api.CreateTopicRequest) -> api.CreateTopicResponse:
@@ -68,10 +68,11 @@ async def fetch(client: Client, request: api.FetchRequest) -> api.FetchResponse:
     return response
 
 
-async def commit_offset(client: EmbeddedClient, request: api.CommitOffsetRequest) -> api.CommitOffsetResponse:
+async def commit_offset(client: Client, request: api.CommitOffsetRequest) -> api.CommitOffsetResponse:
     """Store the offset at which a group continues in a partition.
 
     An offset beyond the partition's end is refused, because the group would skip records that are not written yet.
+    As in Kafka, so is any commit while the group has members.
     """
     stream = client.stream
     topic = request.topic
@@ -79,8 +80,8 @@ async def commit_offset(client: EmbeddedClient, request: api.CommitOffsetRequest
     partition = require_in_range("partition", request.partition, 0, await _partition_count(client, topic) - 1)
     bounds = await stream._reader.query_partition(StreamQuery(topic=topic, partition=partition, offset=BEYOND_END))
     offset = require_in_range("offset", request.offset, 0, bounds.end)
-    commit = StreamOp(kind=StreamOp.OFFSET, name=group, topic=topic, partition=partition, offset=offset)
-    await stream._topics.run(client.shard_of(group), commit)
+    part = GroupPart(topic=topic, partition=partition, offset=offset)
+    await GroupStoreClient(client.txn).do(group, kind=GroupOp.SET_OFFSETS, parts=[part])
     return api.CommitOffsetResponse()
 
 

@@ -134,6 +134,18 @@ def test_a_commit_stores_state_and_offset_together_for_owned_partitions_only():
     assert [row.name for row in world.rows().rows] == [b"y"]
 
 
+@pytest.mark.parametrize("beat", [GroupOp.BEAT, GroupOp.KAFKA_BEAT])
+def test_an_offset_is_set_from_outside_only_while_the_group_has_no_members(beat):
+    """Kafka answers such a commit with UNKNOWN_MEMBER_ID unless the group is empty."""
+    world = World()
+    world.do(beat, "a", silent_ms=1000, topics=[Topic(topic="t", partitions=1)])
+    part = GroupPart(topic="t", offset=7)
+    assert "is in use by" in world.run(GroupOp(kind=GroupOp.SET_OFFSETS, parts=[part])).message
+    world.now_ms += 10_000
+    world.do(GroupOp.SET_OFFSETS, "", part)
+    assert world.offsets() == [("t", 0, 7)]
+
+
 def test_a_changed_row_stays_undelivered_until_its_latest_version_is_acknowledged():
     """It is returned together with the other partitions' rows of the same name."""
     world = World()
