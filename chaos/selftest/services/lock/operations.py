@@ -263,7 +263,8 @@ class Locks(SpecifiedTable):
                 await (asyncio.Event() if cancels else held.lost).wait()
 
         async def enter() -> Held:
-            await asyncio.wait([entered, block], return_when=asyncio.FIRST_COMPLETED)
+            either: list[asyncio.Future[Any]] = [entered, block]
+            await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
             if not entered.done():
                 await block
             return entered.result()

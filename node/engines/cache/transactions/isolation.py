@@ -13,6 +13,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 from tenfold.client.cache import CACHE_DATABASE
+from tenfold.cluster.ports import PreciseClock
 from tenfold.node.engines.cache.commands.table import TABLE
 from tenfold.node.engines.cache.engine import CacheEngine
 from tenfold.node.engines.cache.errors import QUOTED_BYTES_MAX, RedisError, error, printable
@@ -51,7 +52,7 @@ class LockingHost:
     """
 
     def __init__(self, engine: CacheEngine, context: Context, keys: Iterable[bytes] = ()) -> None:
-        self.steady_clock = engine.env.steady_clock
+        self.steady_clock: PreciseClock = engine.env.steady_clock
         self._engine = engine
         self._context = context
         self._locked_keys = set(keys)
