@@ -391,10 +391,12 @@ class Coordinator:
         decisions = (await self._read_transaction_state(intent.home, intent.id, deadline)).decisions
         return decisions[0] if decisions else None
 
-    async def _abort_if_undecided(self, intent: Intent, proof: bytes, deadline: float) -> Decision:
+    async def _abort_if_undecided(self, intent: Intent, proof: bytes, deadline: float) -> Decision | None:
         """Have the intent's primary record an abort, unless the commit comes first, and return the decision."""
         result = expect_result(await self.send(intent.home, Txn(step=Txn.SETTLE, id=intent.id, proof=proof), deadline))
-        return Decision(id=intent.id, committed=result.committed, proof=result.proof)
+        if proof:  # A named credential needs one for the decision too, which only a query returns.
+            return await self._read_decision(intent, deadline)
+        return Decision(id=intent.id, committed=result.committed)
 
     async def _apply_decision(self, shard: int, decision: Decision, deadline: float) -> None:
         """Have `shard` apply or discard its intent of a decided transaction."""

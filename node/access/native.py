@@ -205,8 +205,6 @@ def _filter_reply(credential: Credential, body: Message | None, reply: SubReply)
         reply.body = LockAnswer(edges=edges, more=graph.more).SerializeToString()
     elif isinstance(body, TxnQuery) and body.kind == TxnQuery.STATE:
         reply.body = transaction_proofs.prove_state(credential, reply.body)
-    elif isinstance(body, TxnCommand):
-        reply.body = transaction_proofs.prove_results(credential, body, reply.body)
 
 
 def filter_key_events(credential: Credential, reply: WatchReply) -> None:

@@ -5,10 +5,11 @@ Any client may help to resolve a transaction that it meets, so each step that na
     proof                     allows                      comes from
     the transaction's secret  every step                  its coordinator; see cluster/access/transactions.py
     "expired"                 SETTLE in the primary       the query STATE of an intent that is ABORT_AFTER_S old
-    "committed" or "aborted"  FINISH with that outcome    the query STATE of a decision, or the result of SETTLE
+    "committed" or "aborted"  FINISH with that outcome    the query STATE of a decision
 
 The last two are message authentication codes, which the guard adds to replies. Their key belongs to the credential, and
 only the nodes know it. Any node can therefore check them without asking a shard, and a retry gets the same verdict.
+The result of a command gets none, because it may be that of another command with the same sequence number.
 
 Invariant: only a coordinator or an administrator can record a decision outside the transaction's primary. A proof of a
 decision thus need not name its shard. A coordinator is trusted with its own transaction, because it has the rights to
@@ -20,7 +21,7 @@ from hmac import compare_digest
 
 from tenfold.cluster.access.credential import Credential
 from tenfold.cluster.access.transactions import ABORT_AFTER_S, id_of
-from tenfold.proto.gen.txn_pb2 import Txn, TxnAnswer, TxnCommand, TxnResults
+from tenfold.proto.gen.txn_pb2 import Txn, TxnAnswer
 
 PROOF_BYTES = 16
 
@@ -46,17 +47,6 @@ def prove_state(credential: Credential, body: bytes) -> bytes:
         else:
             answer.is_too_early_to_abort = True
     return answer.SerializeToString()
-
-
-def prove_results(credential: Credential, command: TxnCommand, body: bytes) -> bytes:
-    """Add the proofs to the encoded results of a command's SETTLE steps."""
-    if not any(step.step == Txn.SETTLE for step in command.ops):
-        return body
-    results = TxnResults.FromString(body)
-    for step, result in zip(command.ops, results.ops, strict=False):  # The leader may have run only the first steps.
-        if step.step == Txn.SETTLE and not result.code:
-            result.proof = _decision_proof(credential, step.id, result.committed)
-    return results.SerializeToString()
 
 
 def _decision_proof(credential: Credential, txn_id: bytes, committed: bool) -> bytes:

@@ -351,7 +351,6 @@ class TxnResult(_message.Message):
     FINGERPRINT_FIELD_NUMBER: _builtins.int
     WIPED_IN_COMMIT_FIELD_NUMBER: _builtins.int
     ORIGIN_FIELD_NUMBER: _builtins.int
-    PROOF_FIELD_NUMBER: _builtins.int
     code: _builtins.int
     message: _builtins.str
     failed: _builtins.int
@@ -364,8 +363,6 @@ class TxnResult(_message.Message):
     """the fingerprint that was stored with the token"""
     wiped_in_commit: _builtins.int
     """WIPE: the number of this commit if it leaves nothing to delete, and otherwise 0"""
-    proof: _builtins.bytes
-    """SETTLE, for a named credential: allows FINISH with this decision"""
     @_builtins.property
     def blocker(self) -> Global___Intent:
         """the transaction that holds a needed lock"""
@@ -391,11 +388,10 @@ class TxnResult(_message.Message):
         fingerprint: _builtins.bytes = ...,
         wiped_in_commit: _builtins.int = ...,
         origin: Global___Txn | None = ...,
-        proof: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["blocker", b"blocker", "origin", b"origin"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocker", b"blocker", "code", b"code", "committed", b"committed", "failed", b"failed", "fingerprint", b"fingerprint", "message", b"message", "origin", b"origin", "proof", b"proof", "results", b"results", "wait_ms", b"wait_ms", "wiped_in_commit", b"wiped_in_commit"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocker", b"blocker", "code", b"code", "committed", b"committed", "failed", b"failed", "fingerprint", b"fingerprint", "message", b"message", "origin", b"origin", "results", b"results", "wait_ms", b"wait_ms", "wiped_in_commit", b"wiped_in_commit"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from tenfold.client.core.request import raise_if_error
+from tenfold.client.core.session import Session
 from tenfold.cluster.errors import Code, InvalidArgument, PermissionDenied
 from tenfold.proto.gen.stream_pb2 import StreamCommand, StreamOp
 from tenfold.proto.gen.txn_pb2 import Txn
@@ -102,9 +103,21 @@ async def test_a_reader_can_apply_a_commit_but_not_undo_it(monkeypatch):
         proof = (await read_state(client, PARTICIPANT, paused.id)).abort_proof
         await assert_refused(client, SHARDS, step=Txn.SETTLE, id=paused.id, proof=proof)  # not the primary
         await assert_refused(client, PARTICIPANT, step=Txn.FINISH, id=paused.id, proof=proof)
-        result = await send_step(client, PRIMARY, step=Txn.SETTLE, id=paused.id, proof=proof)
-        await assert_refused(client, PARTICIPANT, step=Txn.FINISH, id=paused.id, proof=result.proof)
+        assert (await send_step(client, PRIMARY, step=Txn.SETTLE, id=paused.id, proof=proof)).committed
         assert await values(client) == [b"new", b"new"]
+
+
+async def test_the_result_of_a_repeated_sequence_number_gets_no_proof(monkeypatch):
+    """A shard answers a duplicate with the first result, whatever step it carries."""
+    async with paused_transaction(monkeypatch, "reader", before="_commit_at_primary") as paused:
+        client = paused.client
+        await paused.world.advance_time(1.1)
+        proof = (await read_state(client, PARTICIPANT, paused.id)).abort_proof
+        monkeypatch.setattr(Session, "issue", lambda session: 1)
+        monkeypatch.setattr(Session, "close", lambda session, sequence: None)
+        unrelated = await send_step(client, PRIMARY, token=b"token")
+        result = await send_step(client, PRIMARY, step=Txn.SETTLE, id=paused.id, proof=proof)
+        assert result.committed and result == unrelated
 
 
 @pytest.mark.long
