@@ -16,11 +16,14 @@ KEYSPACE = "CREATE KEYSPACE ks WITH replication = {'class': 'SimpleStrategy', 'r
 
 
 class Node:
-    """One node's service with one connection. Several nodes may share their shards."""
+    """One node's service with one connection. Several nodes may share the shards, and the date, of the first."""
 
     def __init__(self, shards=None, **options):
         self.shards = shards or Shards("items", 3)
         self.now_s = 1_800_000_000.0
+        if shards is None:
+            for world in self.shards.worlds.values():
+                world.clock.wall_ms = lambda: int(self.now_s * 1000)
         self.size = ClusterSize(nodes=3, replication_factor=3)
         self.service = CassandraService(self.shards, lambda: self.size, wall_clock_s=lambda: self.now_s, **options)
         self.session = Session(Address("127.0.0.1", 9042), "ks")

@@ -16,7 +16,6 @@ from tenfold.extensions.items.attribute_values import encode_key, normalize_valu
 from tenfold.extensions.items.engine.expressions import apply_update, evaluate_condition, project
 from tenfold.extensions.items.engine.grammar import parse_expression
 from tenfold.extensions.items.engine.store import Store
-from tenfold.node.engines.database import leader as database_leader
 from tenfold.node.engines.two_phase_commit.participant import DECISION_RETENTION_MS
 from tenfold.proto.gen.items_pb2 import ItemAnswer, ItemIndex, ItemOp, ItemQuery, ItemResult
 from tenfold.proto.gen.txn_pb2 import Txn, TxnCommand, TxnOp, TxnResults
@@ -186,8 +185,7 @@ def test_index_follows_its_items_and_is_dropped_with_its_table(world):
     assert not stored_ids(world) and not stored_ids(world, "t/by", encode_key({"S": "other"}))
 
 
-def test_field_limits_reject_only_their_operation_and_never_a_committed_one(world, monkeypatch):
-    monkeypatch.setattr(database_leader, "COMMAND_S_MAX", 60)  # Otherwise a slow host runs only part of a command.
+def test_field_limits_reject_only_their_operation_and_never_a_committed_one(world):
     good, bad = (
         TxnOp(layer="items", key=b"k", body=ItemOp(table=table, document=b"{}").SerializeToString())
         for table in ("t", "t" * 601)

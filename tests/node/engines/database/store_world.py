@@ -31,14 +31,25 @@ class MemoryView(dict):
         self.pop(key, None)
 
 
+class UnhurriedClock:
+    """The real date, and a monotonic time that stands still, so that no operation reaches its time limit."""
+
+    def monotonic(self):
+        return 0.0
+
+    def wall_ms(self):
+        return int(time.time() * 1000)
+
+
 class StoreWorld:
     """One shard database on a leader and a follower, which must always agree. `now_ms` is shard time."""
 
     def __init__(self, store_name):
         self.store_name = store_name
         self.now_ms = 1_000_000
-        self.leader = DatabaseMachine("txn", Participant)
-        self.follower = DatabaseMachine("txn", Participant)
+        self.clock = UnhurriedClock()
+        self.leader = DatabaseMachine("txn", Participant, self.clock)
+        self.follower = DatabaseMachine("txn", Participant, self.clock)
         self.leader.view_of = lambda service: MemoryView()
         self.leader_view = MemoryView()
         self.follower_view = MemoryView()

@@ -355,11 +355,8 @@ def test_first_page_is_only_in_a_delta_that_changes_it():
 
 
 @pytest.mark.parametrize("waited_for", [True, False])
-def test_contended_lock_is_not_retaken_in_the_batch_that_releases_it(waited_for, monkeypatch):
+def test_contended_lock_is_not_retaken_in_the_batch_that_releases_it(waited_for):
     """Otherwise a client that keeps writing one row would starve all others."""
-    monkeypatch.setattr(
-        "tenfold.node.engines.database.leader.COMMAND_S_MAX", 60
-    )  # Otherwise a slow host runs only part of a command.
     world = StoreWorld("queue")
     first, other, second = (Txn(step=Txn.PREPARE, id=txn_id, ops=[LOCKING_OP]) for txn_id in (b"1", b"o", b"2"))
     assert not world.txn(first).code

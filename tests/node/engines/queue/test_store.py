@@ -208,7 +208,7 @@ def test_a_fifo_queue_delivers_each_group_in_order_to_one_consumer_at_a_time(wor
 def test_a_fifo_queue_with_a_large_backlog_can_be_received(world):
     settings = QueueSettings(fifo=True, visibility_ms=30_000).SerializeToString()
     run_ops(world, QueueOp(kind=QueueOp.SET, queue="q", about=settings))
-    for _ in range(50):  # in batches, because an operation must finish in half a second even on a busy machine
+    for _ in range(50):
         run_ops(world, *(send(b"x" * 100, group=f"{number}") for number in range(200)))
     assert [receive(world)[0].group for _ in range(200)] == [f"{number}" for number in range(200)]
     assert not receive(world)
