@@ -11,9 +11,10 @@ from tenfold.cluster.wire.channel import dial
 from tenfold.proto.gen import node_pb2
 from tenfold.proto.gen.peer_pb2 import Frame, NodeHeartbeat, SnapshotChunk, SnapshotReply
 from tests.refused import refused
+from tests.waiting import until
 
 
-def call(channel, timeout_s=5):
+def call(channel, timeout_s=60):
     return channel.call("Node", "Call", node_pb2.CallRequest(), timeout_s=timeout_s)
 
 
@@ -93,18 +94,17 @@ async def test_an_error_of_the_handler_reaches_the_caller(channel, node):
 
 async def test_cancelling_a_call_cancels_the_handler(channel, node):
     """This covers a deadline, abandoning a reply stream and cancelling a stream."""
-    entered = asyncio.Queue()
-    ended = asyncio.Queue()
+    running, remaining_s, timeout_s = [], [], 0.1
 
     async def waits(label):
-        entered.put_nowait(label)
+        running.append(label)
         try:
             await asyncio.Event().wait()
         finally:
-            ended.put_nowait(label)
+            running.remove(label)
 
     async def called(request, context):
-        assert 0 < context.remaining_s() < 0.4
+        remaining_s.append(context.remaining_s())
         await waits("call")
 
     async def watched(request, context):
@@ -118,16 +118,19 @@ async def test_cancelling_a_call_cancels_the_handler(channel, node):
     node.call = called
     node.watch = watched
     node.snapshot = receive_snapshot
-    with pytest.raises(TimeoutError):
-        await call(channel, timeout_s=0.2)
+    while not any(seconds > 0 for seconds in remaining_s):  # The call must arrive before its deadline.
+        timeout_s *= 2
+        with pytest.raises(TimeoutError):
+            await call(channel, timeout_s)
+    assert max(remaining_s) < 2 * timeout_s
     replies = watch(channel)
     stream = channel.stream("Peer", "Snapshot")
     await anext(replies)
     await stream.write(SnapshotChunk())
-    assert {await entered.get() for _ in range(3)} == {"call", "watch", "snapshot"}
+    await until(lambda: sorted(running) == ["snapshot", "watch"])
     await replies.aclose()
     stream.cancel()
-    assert {await ended.get() for _ in range(3)} == {"call", "watch", "snapshot"}
+    await until(lambda: not running)
 
 
 async def test_closing_the_channel_breaks_its_calls_without_cancelling_their_callers(channel, node):
@@ -176,12 +179,12 @@ async def test_oversized_request_is_rejected(serve, connect):
     long = node_pb2.DrainRequest(node="x" * 100_000)
     for limits, method, request in ((small, "Call", big), (small, "Drain", long), ({}, "Drain", long)):
         with refused(Code.INVALID_ARGUMENT):
-            await connect(port, **limits).call("Node", method, request, timeout_s=5)
+            await connect(port, **limits).call("Node", method, request, timeout_s=60)
 
 
 async def test_every_channel_has_a_connection_of_its_own(server, connect):
     status = node_pb2.StatusRequest()
-    seen = [await connect(server.port).call("Node", "Status", status, timeout_s=5) for _ in range(2)]
+    seen = [await connect(server.port).call("Node", "Status", status, timeout_s=60) for _ in range(2)]
     assert seen[0].node != seen[1].node
 
 

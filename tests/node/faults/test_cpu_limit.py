@@ -66,6 +66,6 @@ async def test_a_share_out_of_range_is_refused(share):
         await CpuLimit().limit(CpuShare(share=share), None)
 
 
-@pytest.mark.long
+@pytest.mark.timed
 def test_a_real_process_is_limited_while_busy_and_not_woken_while_idle():
     subprocess.run([sys.executable, "-c", BUSY_THEN_IDLE], check=True, timeout=60)

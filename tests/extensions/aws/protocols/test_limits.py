@@ -63,6 +63,7 @@ async def test_keys_may_have_exactly_their_limit(aws, character):
         assert f"Size of key {name}" in await aws.refusal("PutItem", TableName="things", Item=longer)
 
 
+@pytest.mark.timed
 def test_a_long_number_that_ends_in_a_letter_is_refused_in_linear_time():
     cpu_before_s = time.thread_time()
     with pytest.raises(TenfoldError, match="cannot be converted"):

@@ -112,6 +112,7 @@ async def test_a_large_valid_query_runs(world, query):
     assert (await search(world, query=query))["hits"]["total"]["value"] == 1
 
 
+@pytest.mark.timed
 @pytest.mark.parametrize(
     "options", [{"fields": ["text^" + "1" * 100_000 + "x"]}, {"minimum_should_match": " " * 300_000}]
 )

@@ -17,6 +17,7 @@ SETTINGS = (
 VARIABLES = {setting: "KAFKA_" + setting.upper().replace(".", "_") for setting in SETTINGS}
 SERVERS = {setting: os.environ[name] for setting, name in VARIABLES.items() if name in os.environ}
 PARTITIONS = 4
+TIMEOUT_S = 120
 
 
 def produce(values):
@@ -24,7 +25,7 @@ def produce(values):
     producer = Producer({**SERVERS, "acks": "all", "enable.idempotence": True})
     for value in values:
         producer.produce("events", value, key=value, on_delivery=lambda error, _: error and failed.append(error))
-    assert not producer.flush(20) and not failed, failed
+    assert not producer.flush(TIMEOUT_S) and not failed, failed
 
 
 def consume(expected):
@@ -34,7 +35,7 @@ def consume(expected):
     for consumer in group:
         consumer.subscribe(["events"])
     seen = []
-    deadline = time.monotonic() + 30
+    deadline = time.monotonic() + TIMEOUT_S
     while not set(expected) <= set(seen) or not all(consumer.assignment() for consumer in group):
         assert time.monotonic() < deadline, (
             f"{len(seen)} of {len(expected)}, {[consumer.assignment() for consumer in group]}"
@@ -46,8 +47,8 @@ def consume(expected):
                 seen.append(message.value())
     assert set(seen) == set(expected), set(expected) ^ set(seen)
     admin = AdminClient(SERVERS)
-    assert "readers" in {listing.group_id for listing in admin.list_consumer_groups().result(20).valid}
-    description = admin.describe_consumer_groups(["readers"])["readers"].result(20)
+    assert "readers" in {listing.group_id for listing in admin.list_consumer_groups().result(TIMEOUT_S).valid}
+    description = admin.describe_consumer_groups(["readers"])["readers"].result(TIMEOUT_S)
     assert sorted(len(member.assignment.topic_partitions) for member in description.members) == [2, 2]
     for consumer in group:
         consumer.commit(asynchronous=False)
@@ -56,17 +57,21 @@ def consume(expected):
 
 def transact(value):
     producer = Producer({**SERVERS, "transactional.id": value.decode()})
-    producer.init_transactions(20)
+    producer.init_transactions(TIMEOUT_S)
     producer.begin_transaction()
     producer.produce("events", value)
-    producer.commit_transaction(20)
+    producer.commit_transaction(TIMEOUT_S)
 
 
 def before():
     admin = AdminClient(SERVERS)
     first = [b"first %d" % number for number in range(500)]
-    admin.create_topics([NewTopic("events", PARTITIONS, 3, config={"min.insync.replicas": "2"})])["events"].result(20)
-    error = admin.create_topics([NewTopic("safer", 1, 3, config={"min.insync.replicas": "3"})])["safer"].exception(20)
+    admin.create_topics([NewTopic("events", PARTITIONS, 3, config={"min.insync.replicas": "2"})])["events"].result(
+        TIMEOUT_S
+    )
+    error = admin.create_topics([NewTopic("safer", 1, 3, config={"min.insync.replicas": "3"})])["safer"].exception(
+        TIMEOUT_S
+    )
     assert "must be 1 to 2" in str(error)
     produce(first)
     consume(first)

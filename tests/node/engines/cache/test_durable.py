@@ -1,6 +1,7 @@
 """A durable database loses nothing that it acknowledged, and applies each request once and as a whole."""
 
 import asyncio
+import itertools
 import time
 
 import pytest
@@ -192,15 +193,17 @@ async def test_a_script_that_is_stopped_leaves_nothing_behind(monkeypatch):
 async def test_a_watch_fails_when_its_key_expires_and_a_script_sees_no_expiry():
     async with asyncio.timeout(30), DurableWorld(nodes=1) as world, world.client().pipeline() as pipe:
         client = world.client()
-        await client.set("key", 1, px=300)
-        await pipe.watch("key")
-        existed = await pipe.exists("key")
+        for doublings in itertools.count():  # The watch must begin before the key expires.
+            await client.set("key", 1, px=300 << doublings)
+            await pipe.watch("key")
+            if await pipe.exists("key"):
+                break
+            await pipe.reset()
         while await client.exists("key"):
             await asyncio.sleep(0.01)
         pipe.multi()
-        if existed:
-            with pytest.raises(redis.WatchError):
-                await pipe.set("other", 1).execute()
+        with pytest.raises(redis.WatchError):
+            await pipe.set("other", 1).execute()
         script = """redis.call('SET', 'key', 1, 'PX', 1)
             for _ = 1, 200 do redis.call('TIME') end
             return redis.call('GET', 'key')"""

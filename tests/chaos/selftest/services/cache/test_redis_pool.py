@@ -9,6 +9,8 @@ import pytest
 from tenfold.chaos.selftest.workloads.generic.redis_pool import ConnectionPool
 from tenfold.cluster.errors import TenfoldError
 
+pytestmark = pytest.mark.virtual_time
+
 
 @pytest.mark.parametrize(
     ("reply", "failure"), [(b"-WRONGPASS invalid password\r\n", TenfoldError), (b"", TimeoutError)]
