@@ -42,7 +42,7 @@ pytestmark = pytest.mark.long
 FILES = [
     f"{folder_of(version).name}/{file}"
     for version in COMMITS
-    if version != "0.1.0"  # It had only keys and locks.
+    if version != "0.1.0"  # It had only keys and locks, which test_installed.py reads.
     for file in ("directory.tar.xz", "cluster.backup")
 ][:-1]  # 0.2.0 had no backups.
 SOURCES = [

@@ -52,6 +52,7 @@ async def run_across_a_kill(programs, protocols=None, **settings):
                 pytest.fail("\n".join([describe_trouble(cluster), *failures]), pytrace=False)
 
 
+@pytest.mark.long
 async def test_redis_and_kafka_clients_keep_working_when_a_node_dies():
     await run_across_a_kill([CLIENTS / "redis_py.py", CLIENTS / "kafka_confluent.py"], ["redis", "kafka"], shards=3)
 

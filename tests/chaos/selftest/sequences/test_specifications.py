@@ -51,6 +51,7 @@ def test_every_public_call_and_option_is_specified_or_excluded_with_a_reason(ser
     assert not missing
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("service", SPECIFIED)
 def test_short_sequences_conform(simulate, service):
     result = simulate(service, "kill-leader", intensity=0.7)
