@@ -113,7 +113,8 @@ async def test_a_batch_of_many_records_is_checked_searched_and_compacted_in_piec
     async with kafka_world() as kafka:
         await kafka.stream.create("table", compacted=True)
         turns = spy(monkeypatch, kafka.broker.node.ports.slices, "turn")
-        await asyncio.gather(kafka.produce("table", batch(*range(20))), kafka.produce("table", batch(1, key=b"last")))
+        large = batch(*range(20), codec=record_batches.GZIP)  # A few thousand plain records are checked at once.
+        await asyncio.gather(kafka.produce("table", large), kafka.produce("table", batch(1, key=b"last")))
         assert turns.call_count >= 10
         assert await kafka.list_offset("table", MAX_TIMESTAMP) == (19, 19)
         assert turns.call_count >= 20
