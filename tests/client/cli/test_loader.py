@@ -5,6 +5,7 @@ import errno
 import json
 from contextlib import nullcontext
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
@@ -152,3 +153,16 @@ async def test_a_key_that_is_dumped_and_loaded_again_keeps_its_ttl(client, sourc
     source.path.write_bytes(capsysbinary.readouterr().out)
     await Loader(partial(put_all, client.kv, 60.0), RecordFile(source.path, "", "jsonl", None), LoadResult()).run()
     assert [item.ttl async for item in client.kv.scan()] == [None, pytest.approx(60, abs=1)]
+
+
+async def test_a_dump_leaves_out_a_ttl_that_no_load_would_accept(source, capsysbinary):
+    """A bound cache database stores the TTL of `SET key value EX 999999999`."""
+
+    async def scan():
+        for ttl in DEFAULT.ttl_ms_max / 1000, 999_999_999.0:
+            yield SimpleNamespace(key=b"key", value=b"value", version=1, ttl=ttl)
+
+    await commands.write_scan_as_json(scan())
+    source.path.write_bytes(capsysbinary.readouterr().out)
+    records = RecordFile(source.path, "", "jsonl", None).records()
+    assert [record.ttl_ms for record in records] == [DEFAULT.ttl_ms_max, None]

@@ -192,9 +192,11 @@ async def write_scan_as_json(items: Scan, *, keys_only: bool = False, is_dump: b
 
     If the scan fails, the document is left unfinished, so a reader cannot mistake it for the complete result.
 
-    `keys_only` leaves out the values. A dump has a "ttl" only for the keys that expire, and lacks the "cursor" from
-    which a later scan can resume.
+    `keys_only` leaves out the values. A dump lacks the "cursor" from which a later scan can resume, and has a "ttl"
+    only if a put can set it. A bound cache database can store a longer one.
     """
+    from tenfold.cluster.limits import DEFAULT
+
     write = sys.stdout.buffer.write
     write(b'{"items": [')
     is_empty = True
@@ -202,7 +204,7 @@ async def write_scan_as_json(items: Scan, *, keys_only: bool = False, is_dump: b
         document = {**bytes_field("key", item.key), "version": item.version}
         if not keys_only:
             document |= bytes_field("value", item.value)
-        if item.ttl is not None or not is_dump:
+        if not is_dump or (item.ttl is not None and item.ttl * 1000 <= DEFAULT.ttl_ms_max):
             document["ttl"] = item.ttl
         separator = b"\n" if is_empty else b",\n"
         write(separator + dumps(document, ensure_ascii=False).encode())
