@@ -194,6 +194,9 @@ def enrollment_reply(config: NodeConfig, security: HostSecurity, host_directory:
     That is `config`, the certificate authority with its private key, the secrets, and the master keys for encrypted
     objects. `security` and `host_directory` belong to the node that answers.
     """
+    from tenfold.cluster.local.master_keys import MasterKeys  # slow to import
+
+    MasterKeys(host_directory / MASTER_KEYS).sync_copies()
     authority = security.certificate.authority
     return EnrollReply(
         config=msgspec.json.encode(config),

@@ -4,6 +4,7 @@ from tenfold.node.engines.reset.hook import NotRestorable
 from tenfold.node.engines.reset.survey import ShardSurvey
 from tenfold.node.engines.stream import keys
 from tenfold.node.engines.stream.machine import KEPT_BY_WIPE, StreamMachine
+from tenfold.node.engines.stream.store import NATIVE_SESSION
 
 
 def survey(shard: ShardSurvey) -> None:
@@ -19,7 +20,7 @@ def survey(shard: ShardSurvey) -> None:
         raise NotRestorable("a Kafka transaction is open")
     for key, _ in view.scan(*keys.prefix_range(keys.GROUP)):
         raise NotRestorable(f"the consumer group {keys.group_name_in(key)!r} has members")
-    if shard.select("SELECT 1 FROM stream_member LIMIT 1"):
+    if shard.select(f"SELECT 1 FROM stream_member WHERE {NATIVE_SESSION} LIMIT 1"):
         raise NotRestorable("a consumer group of a stream has members")
     if (due_ms := machine.due_ms()) is not None:
         shard.lifetime.limit(due_ms - shard.time_ms, "the retention of a topic deletes records")

@@ -1,12 +1,15 @@
 """The list of a cluster's first hosts."""
 
+from types import SimpleNamespace
+
 import msgspec
 import pytest
 
 from tenfold.cluster.errors import InvalidArgument
+from tenfold.cluster.local.master_keys import MasterKeys
 from tenfold.cluster.topology import Topology
 from tenfold.cluster.types import PLACEMENT_NEWEST
-from tenfold.node.serve.founding import Founder, Founding, check_request, name_joining_host
+from tenfold.node.serve.founding import Founder, Founding, check_request, enrollment_reply, name_joining_host
 from tenfold.node.serve.options import NewCluster, ServeOptions
 from tenfold.proto.gen.trust_pb2 import EnrollRequest
 from tests.cluster.ring.map_helpers import leader_counts, loads
@@ -115,3 +118,13 @@ def test_a_removed_name_is_refused_unless_the_host_can_be_renamed():
         name_of_returning_host({}, [28 * "p"], name=28 * "p")
     with pytest.raises(InvalidArgument, match="needs --name"):
         ServeOptions(listen="one:1", advertise="one:1", rename_if_removed=True).check()
+
+
+def test_a_joining_host_gets_intact_master_keys_although_their_file_is_damaged(tmp_path):
+    path = tmp_path / "master-keys"
+    MasterKeys(path).renew()
+    intact = path.read_bytes()
+    path.write_bytes(b"\xff" * len(intact))
+    authority = SimpleNamespace(certificate=b"", key=b"")
+    security = SimpleNamespace(certificate=SimpleNamespace(authority=authority), secrets={})
+    assert enrollment_reply({}, security, tmp_path).master_keys == intact

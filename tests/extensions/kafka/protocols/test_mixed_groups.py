@@ -12,8 +12,12 @@ from kio.schema.errors import ErrorCode
 from tenfold.client.stream.topics import GroupStoreClient
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.extensions.kafka.protocols.kafka.messages import ApiKey
+from tenfold.node.engines.reset.hook import Lifetime
+from tenfold.node.engines.reset.survey import ShardSurvey
+from tenfold.node.engines.stream.snapshot import survey
 from tenfold.proto.gen.stream_group_pb2 import GroupOp, GroupTopic
 from tests.extensions.kafka.protocols.kafka_world import SECOND, Kafka, kafka_world
+from tests.node.cluster_world import first_replica
 
 pytestmark = pytest.mark.virtual_time
 
@@ -116,3 +120,11 @@ async def test_members_that_never_reach_the_next_coordinator_lose_the_group():
         successor = Kafka(kafka.world, kafka.client, kafka.broker.node)
         assert await successor.commit(5, member) == ErrorCode.unknown_member_id
         successor.coordinator.close()
+
+
+async def test_a_kafka_session_without_members_prevents_no_snapshot():
+    async with kafka_world() as kafka:
+        await native(kafka, GroupOp.KAFKA_BEAT, silent_ms=1000)
+        shard = ShardSurvey(first_replica(kafka.broker.node), Lifetime(), wall_ms=0)
+        survey(shard)
+        assert shard.select("SELECT 1 FROM stream_member") and "stream" in shard.rows_by_machine
