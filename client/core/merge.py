@@ -1,29 +1,46 @@
-"""A k-way merge of sorted asynchronous iterators."""
+"""A k-way merge of sorted sources that are read in pages."""
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Sequence
 from heapq import heapify, heappop, heapreplace
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from _typeshed import SupportsRichComparison
 
+MERGED_ITEMS_MAX = 1000
+
 
 async def merge_sorted[T](
-    sources: Sequence[AsyncIterator[T]], sort_key: Callable[[T], SupportsRichComparison]
-) -> AsyncGenerator[T]:
-    """Yield the items of all sources in `sort_key` order. Items with equal keys come in the order of their sources.
+    sources: Sequence[AsyncIterator[Iterable[T]]], sort_key: Callable[[T], SupportsRichComparison]
+) -> AsyncGenerator[Sequence[T]]:
+    """Yield pages with the items of all sources in `sort_key` order. Equal keys come in the order of their sources.
 
-    Each source must be sorted and must not yield None. It is read at most one item ahead.
+    Each source yields pages, which may be empty. Its items must be sorted, and none may be None. A source is asked for
+    its next page only after all of its earlier items have been yielded.
     """
-    first_items = await asyncio.gather(*(anext(source, None) for source in sources))
+    unmerged = [iter(list[T]()) for _ in sources]
+
+    async def start_next_page(index: int) -> T | None:
+        """Return the first item of a source's next page that has one, or None at the source's end."""
+        async for page in sources[index]:
+            unmerged[index] = iter(page)
+            if (first := next(unmerged[index], None)) is not None:
+                return first
+        return None
+
+    first_items = await asyncio.gather(*map(start_next_page, range(len(sources))))
     heap = [(sort_key(item), index, item) for index, item in enumerate(first_items) if item is not None]
     heapify(heap)
+    merged: list[T] = []
     while heap:
         _, index, item = heap[0]
-        yield item
-        next_item = await anext(sources[index], None)
-        if next_item is None:
+        merged.append(item)
+        next_item = next(unmerged[index], None)
+        if next_item is None or len(merged) == MERGED_ITEMS_MAX:
+            yield merged
+            merged = []
+        if next_item is None and (next_item := await start_next_page(index)) is None:
             heappop(heap)
         else:
             heapreplace(heap, (sort_key(next_item), index, next_item))

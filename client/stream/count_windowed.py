@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from msgspec import msgpack
 
-from tenfold.client.core.iteration import Iteration
+from tenfold.client.core.iteration import PagedIteration
 from tenfold.client.stream.count_panes import (
     OPEN_PREFIX,
     CountAggregation,
@@ -81,16 +81,14 @@ class CountWindowed(WindowWorker[CountWindow]):
         This is not a snapshot. A window that fills during the call may be missing.
         """
 
-        async def read_windows() -> AsyncGenerator[CountWindow]:
+        async def read_windows() -> AsyncGenerator[Sequence[CountWindow]]:
             await self._check_definition()
             async for rows in self._scan(PANE_PREFIX, NO_END):
-                for window in await self._compute(map(self._full_window, rows)):
-                    yield window
+                yield await self._compute(map(self._full_window, rows))
             async for rows in self._scan(OPEN_PREFIX, PANE_PREFIX):
-                for window in await self._compute(self._open_windows(rows)):
-                    yield window
+                yield await self._compute(self._open_windows(rows))
 
-        return Iteration(self._context, read_windows(), self._limit_s(deadline_s))
+        return PagedIteration(self._context, read_windows(), self._limit_s(deadline_s))
 
     # -- the abstract methods that `WindowWorker` calls ----------------------------------------------------------------
 

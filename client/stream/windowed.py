@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 from msgspec import msgpack
 
-from tenfold.client.core.iteration import Iteration
+from tenfold.client.core.iteration import PagedIteration
 from tenfold.client.stream.definitions import define
 from tenfold.client.stream.panes import (
     LATE_PREFIX,
@@ -80,26 +80,27 @@ class Windowed(WindowWorker[Window]):
     def results(self, *, deadline_s: float | None = None) -> AsyncIterator[Window]:
         """Yield all windows, including open ones, in order of their end times."""
 
-        async def read_windows() -> AsyncGenerator[Window]:
+        async def read_windows() -> AsyncGenerator[Sequence[Window]]:
             await self._check_definition()
             watermark_ms = await self._watermark_ms()
             async for rows in self._scan(PANE_PREFIX, LATE_PREFIX):
-                for closed in await self._merge(rows, watermark_ms):
-                    yield closed.window
+                yield [closed.window for closed in await self._merge(rows, watermark_ms)]
 
-        return Iteration(self._context, read_windows(), self._limit_s(deadline_s))
+        return PagedIteration(self._context, read_windows(), self._limit_s(deadline_s))
 
     def late(self, *, deadline_s: float | None = None) -> AsyncIterator[Record]:
         """Yield the records that arrived after all of their windows had closed."""
 
-        async def read_records() -> AsyncGenerator[Record]:
-            async for rows in self._scan(LATE_PREFIX, NO_END):
-                for row in rows:
-                    offset = parse_late_row_key(row.name)
-                    late = msgpack.decode(row.value, type=LateRecord)
-                    yield Record(row.topic, row.partition, offset, late.time_ms, late.key, late.value, late.headers)
+        def decode(row: GroupRow) -> Record:
+            offset = parse_late_row_key(row.name)
+            late = msgpack.decode(row.value, type=LateRecord)
+            return Record(row.topic, row.partition, offset, late.time_ms, late.key, late.value, late.headers)
 
-        return Iteration(self._context, read_records(), self._limit_s(deadline_s))
+        async def read_records() -> AsyncGenerator[Sequence[Record]]:
+            async for rows in self._scan(LATE_PREFIX, NO_END):
+                yield [decode(row) for row in rows]
+
+        return PagedIteration(self._context, read_records(), self._limit_s(deadline_s))
 
     # -- the abstract methods that `WindowWorker` calls ----------------------------------------------------------------
 

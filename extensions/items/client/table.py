@@ -6,13 +6,13 @@ values of the keys. A partition, which is all items with the same partition key,
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from itertools import chain
+from itertools import batched, chain
 from typing import Any, Protocol
 
 from tenfold.client.core.arguments import as_int
-from tenfold.client.core.iteration import Iteration
+from tenfold.client.core.iteration import PagedIteration
 from tenfold.client.core.merge import merge_sorted
 from tenfold.client.core.metadata_cache import MetadataCache
 from tenfold.client.core.request import raise_if_error
@@ -41,6 +41,8 @@ BATCH_CONCURRENCY = 256
 """How many writes of a batch are in flight at once."""
 PAGE_ITEMS_MAX = 1000
 """The most rows that an unfiltered query or scan asks a shard for in one request."""
+DECODED_ITEMS_MAX = 100
+"""How many items a query or scan decodes at once. Its caller may stop early."""
 PUT_OVERHEAD_BYTES = 40
 """An upper bound on what a put adds to a request besides its keys and its document."""
 NO_LIMIT = 1 << 62
@@ -314,20 +316,17 @@ class Table:
         `when`.
         """
 
-        async def read_items() -> AsyncGenerator[Item]:
+        async def read_items() -> AsyncGenerator[Sequence[Item]]:
             schema = await self._schema_for_range_read(index)
             conditions = _key_conditions(*schema.key_parts(index), partition, low, high, begins)
             partition_key, start, end = schema.range(conditions, index)
             rows = _row_range(schema, index, when, values)
             rows = replace(rows, partition=partition_key, low=start, high=end, reverse=reverse)
-            remaining = _resolve_limit(limit)
-            async for row in self._read_rows(SHARD_OF_KEY, rows, remaining):
-                yield decode_item(row.document)
-                remaining -= 1
-                if not remaining:
-                    return
+            count = _resolve_limit(limit)
+            async for items in _decode_rows(self._read_rows(SHARD_OF_KEY, rows, count), count):
+                yield items
 
-        return Iteration(self._items.transactions.context, read_items())
+        return PagedIteration(self._items.transactions.context, read_items())
 
     def scan(
         self, /, *, index: str = "", limit: int | None = None, when: str = "", **values: Any
@@ -340,18 +339,15 @@ class Table:
         The keyword arguments `values` define the placeholders of `when`: `least=5` defines `:least`.
         """
 
-        async def read_items() -> AsyncGenerator[Item]:
+        async def read_items() -> AsyncGenerator[Sequence[Item]]:
             schema = await self._schema_for_range_read(index)
             rows = replace(_row_range(schema, index, when, values), all_partitions=True)
-            remaining = _resolve_limit(limit)
-            readers = [self._read_rows(shard, rows, remaining) for shard in self._items.shards]
-            async for row in merge_sorted(readers, lambda row: (row.partition, row.sort)):
-                yield decode_item(row.document)
-                remaining -= 1
-                if not remaining:
-                    return
+            count = _resolve_limit(limit)
+            readers = [self._read_rows(shard, rows, count) for shard in self._items.shards]
+            async for items in _decode_rows(merge_sorted(readers, lambda row: (row.partition, row.sort)), count):
+                yield items
 
-        return Iteration(self._items.transactions.context, read_items())
+        return PagedIteration(self._items.transactions.context, read_items())
 
     async def page(self, limit: int = 100, *, cursor: str | None = None) -> ItemPage:
         """Return up to `limit` items. Pass the `cursor` of a page to get the next one.
@@ -371,15 +367,16 @@ class Table:
         next_cursor = None
         for shard in shards:
             # One row more than the limit shows whether another page follows.
-            async for row in self._read_rows(shard, rows, limit + 1):
-                if len(items) == limit:
-                    return ItemPage(items, next_cursor)
-                items.append(decode_item(row.document))
-                next_cursor = f"{row.partition.hex()}.{row.sort.hex()}"  # See `_parse_cursor`.
+            async for page in self._read_rows(shard, rows, limit + 1):
+                for row in page:
+                    if len(items) == limit:
+                        return ItemPage(items, next_cursor)
+                    items.append(decode_item(row.document))
+                    next_cursor = f"{row.partition.hex()}.{row.sort.hex()}"  # See `_parse_cursor`.
             rows = all_rows  # The cursor applies only to its own shard. Later shards are read from their start.
         return ItemPage(items, None)
 
-    async def _read_rows(self, shard: int, rows: RowRange, limit: int) -> AsyncIterator[ItemRow]:
+    async def _read_rows(self, shard: int, rows: RowRange, limit: int) -> AsyncIterator[Sequence[ItemRow]]:
         """Yield the rows of a range in one shard, page by page.
 
         `shard` may be SHARD_OF_KEY, for the shard of the range's partition. `limit` only sizes the pages, so the caller
@@ -392,8 +389,7 @@ class Table:
                 page = await self._items.ask(rows.build_query(page_size), shard=shard)
             except TenfoldError as error:
                 raise with_reserved_word_hint(error) from None
-            for row in page.items:
-                yield row
+            yield page.items
             if not page.HasField("last"):  # It is set only if more rows may follow.
                 return
             rows = rows.after(page.last)
@@ -405,6 +401,17 @@ class Table:
                 "transaction", "cannot query or scan; use `get`, or query beforehand and check the items with `when`"
             )
         return await self._items.schema_with_index(self.name, index)
+
+
+async def _decode_rows(pages: AsyncIterator[Sequence[ItemRow]], limit: int) -> AsyncIterator[Sequence[Item]]:
+    """Yield the items of the first `limit` rows, a few at a time, and read no page beyond them."""
+    remaining = limit
+    async for page in pages:
+        for rows in batched(page[:remaining], DECODED_ITEMS_MAX, strict=False):
+            yield [decode_item(row.document) for row in rows]
+        remaining -= len(page)
+        if remaining <= 0:
+            return
 
 
 def _key_conditions(

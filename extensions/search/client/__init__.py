@@ -25,7 +25,7 @@ import msgspec
 
 from tenfold.client.core.arguments import as_int, as_sequence, as_text
 from tenfold.client.core.context import ClientContext
-from tenfold.client.core.iteration import Iteration
+from tenfold.client.core.iteration import PagedIteration
 from tenfold.client.core.sync_wrapper import SyncWrapper, blocking, blocking_iterator
 from tenfold.client.kv import Kv
 from tenfold.client.txn import Transactions
@@ -440,12 +440,11 @@ class Search(ShardMethods):
     def scan(self, query: Query, *, index: str = "", deadline_s: float | None = None) -> AsyncIterator[Hit]:
         """Yield every match for a query once. The order is unspecified unless the request body has a sort."""
 
-        async def read_hits() -> AsyncGenerator[Hit]:
+        async def read_hits() -> AsyncGenerator[Sequence[Hit]]:
             async for response in self._scroll(_search_body(query), index):
-                for hit in Hit.from_response(response):
-                    yield hit
+                yield Hit.from_response(response)
 
-        return Iteration(self._context, read_hits(), deadline_s)
+        return PagedIteration(self._context, read_hits(), deadline_s)
 
     async def read_versions(self, index: str) -> dict[str, int]:
         """Return the version of every searchable document, by ID."""

@@ -33,6 +33,11 @@ async def follow(world, program):
     )
 
 
+async def records(world, program):
+    await produce(world)
+    return (record.value for record in program.client.stream.records("topic"))
+
+
 async def consume(world, program):
     await produce(world)
     return (entered(delivery).value for delivery in program.client.stream.consume("topic", group="group"))
@@ -56,7 +61,7 @@ async def watch(world, program):
     return (event.value for event in await started_watch(world, program))
 
 
-@pytest.mark.parametrize("read", [follow, consume, listing, watch])
+@pytest.mark.parametrize("read", [follow, records, consume, listing, watch])
 async def test_ready_items_take_few_hand_overs_and_end_with_the_client(world, read, monkeypatch):
     program = await world.program()
     items = await read(world, program)
