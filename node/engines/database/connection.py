@@ -93,7 +93,7 @@ class Connection:
             self.sqlite.execute("PRAGMA locking_mode=EXCLUSIVE")
         self.application = create_application(self.sqlite)
         if is_reader:
-            self.sqlite.execute("PRAGMA query_only=ON")
+            self.sqlite.execute("PRAGMA query_only=ON; BEGIN")  # See `restart_read_transaction`.
         self.has_created_tables = bool(pages.overlay)
         """Whether opening the application has created tables. So far only this connection sees their pages."""
         self.sqlite.set_progress_handler(self._is_past_deadline, STEPS_PER_CLOCK_CHECK)
@@ -104,6 +104,19 @@ class Connection:
     def limit_time(self, seconds: float) -> None:
         """Make SQLite raise InterruptError in any statement that is still running `seconds` from now."""
         self._deadline = self._now() + seconds
+
+    def restart_read_transaction(self) -> bool:
+        """Let a read-only connection see the newest commit. Return False if an open cursor keeps it at the old one.
+
+        All queries between two commits share one transaction. Otherwise SQLite would lock the file and validate its
+        cache for each statement, with seven calls of the VFS.
+        """
+        if self.sqlite.in_transaction:  # SQLite ends it after some errors.
+            self.sqlite.execute("COMMIT")
+        if self.sqlite.txn_state():
+            return False
+        self.sqlite.execute("BEGIN")
+        return True
 
     def close(self) -> None:
         """Close the connection, even if a statement or a transaction is still open."""

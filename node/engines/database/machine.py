@@ -284,15 +284,7 @@ class DatabaseMachine:
 
     def read[T](self, view: ReadView, read: Callable[[Application], T]) -> T:
         """Call `read` on the applied state. It returns before the next delta is applied, so it needs no snapshot."""
-
-        def read_and_release() -> T:
-            """Call `read`, and close the reader if it left a transaction open."""
-            result = read(self.reader(view))
-            if self._reader is not None and self._reader.sqlite.txn_state():  # A cursor was left open.
-                self._close_reader()
-            return result
-
-        return self._guard_read(read_and_release)
+        return self._guard_read(lambda: read(self.reader(view)))
 
     def _guard_read[T](self, read: Callable[[], T]) -> T:
         """Call `read`, and convert any exception to a TenfoldError. An unexpected one also closes the connection."""
@@ -309,10 +301,11 @@ class DatabaseMachine:
         The result has the type that `create_application` returns. Tables that no leader has created yet exist in this
         connection only, and are empty.
         """
-        if self._reader is not None:
-            has_advanced = self._reader_pages.catch_up()
-            if has_advanced and self._reader.has_created_tables:
-                self._close_reader()  # `catch_up` has discarded its private tables. The real ones exist by now.
+        if self._reader is not None and self._reader_pages.catch_up():
+            self._reader.limit_time(TIME_LIMIT_S)
+            # `catch_up` has discarded the reader's private tables. The real ones exist by now.
+            if self._reader.has_created_tables or not self._reader.restart_read_transaction():
+                self._close_reader()
         if self._reader is None:
             self._reader_pages = ReaderPageStore(self._applied_pages(view))
             self._reader = self._connect(self._reader_pages)

@@ -10,6 +10,7 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node.engines.database.deltas import DELTA_HEADER, PAGE_BYTES, ZERO_PAGE, DeltaMismatch, encode
 from tenfold.node.engines.database.machine import DatabaseMachine
 from tenfold.node.engines.database.pages import HEADER, PAGE_KEY, AppliedPages
+from tenfold.node.engines.database.vfs import PageFile
 from tenfold.node.engines.queue import store
 from tenfold.proto.gen.queue_pb2 import QueueOp, QueueQuery, QueueStates
 from tenfold.proto.gen.txn_pb2 import Txn, TxnCommand, TxnResult, TxnResults
@@ -127,6 +128,19 @@ def test_failing_query_raises_an_error_and_leaves_the_database_usable(bad):
     open_cursor = query(world.follower, world.follower_view, lambda sql: sql("SELECT text FROM note"))
     world.run([b"b"])
     assert world.notes() == [b"a", b"b"] and open_cursor is not None
+
+
+def test_queries_validate_the_page_cache_only_after_a_commit(monkeypatch):
+    locks = []
+    monkeypatch.setattr(PageFile, "xLock", lambda _file, level: locks.append(level))
+    world = World()
+    notes = []
+    for note in b"a", b"b", b"c":
+        world.run([note])
+        notes.append(note)
+        assert world.notes() == notes
+        locks.clear()
+        assert world.notes() == notes and not locks
 
 
 class Clock:
