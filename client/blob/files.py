@@ -56,6 +56,7 @@ UPLOADS_SEARCHED_MAX = 1000
 COARSEST_TIME_NS = 2_000_000_000  # FAT stores times in steps of two seconds.
 MTIME = "mtime"
 """The user metadata that holds a file's modification time in seconds since 1970. rclone uses the same."""
+PARTIAL_SUFFIX = ".part"
 
 Progress = Callable[[int, int], object]
 """Receives the bytes transferred so far and the total."""
@@ -97,8 +98,7 @@ class SourceFile(FileIO):
         super().__init__(os.fspath(path))
         self._threads = threads
         self.stat = os.fstat(self.fileno())
-        mtime_s = Decimal(self.stat.st_mtime_ns).scaleb(-9)  # a float would lose the nanoseconds
-        self.mtime = f"{mtime_s.normalize():f}"
+        self.mtime = format_mtime(self.stat)
 
     async def read_range(self, start: int, end: int) -> AsyncIterator[bytes]:
         """Yield the bytes from `start` up to but excluding `end`."""
@@ -121,6 +121,23 @@ class SourceFile(FileIO):
             raise TenfoldError(
                 Code.CONDITION_FAILED, f"{self.name} changed during the upload and was not stored; upload it again"
             )
+
+
+class PartialFiles:
+    """The partial files that earlier downloads have left. Each directory is listed once, on first use."""
+
+    def __init__(self) -> None:
+        self._names_by_directory: dict[Path, list[str]] = {}
+
+    def remove(self, directory: Path, prefix: str) -> None:
+        """Delete the partial files in `directory` whose names start with `prefix`."""
+        with suppress(PermissionError):  # A directory may be writable but not readable.
+            if directory not in self._names_by_directory:
+                names = os.listdir(directory)  # `glob` takes several times as long for each name
+                self._names_by_directory[directory] = [name for name in names if name.endswith(PARTIAL_SUFFIX)]
+            for name in self._names_by_directory[directory]:
+                if name.startswith(prefix):
+                    (directory / name).unlink(missing_ok=True)
 
 
 class FileTransfers(BlobOperations):
@@ -175,8 +192,8 @@ class FileTransfers(BlobOperations):
         if fences:  # An empty deletion checks and stores the tokens, so no former holder can change what is found.
             await self.execute(BlobOp.DELETE, bucket, fences=fences)
         record = await self._find_if_exists(bucket, key, brief=True)
-        if record and _matches_file(record, source.stat.st_size, mtime):
-            return object_from_record(record)
+        if record and matches_file(existing := object_from_record(record), source.stat.st_size, mtime):
+            return existing
         return None
 
     async def _upload_whole(
@@ -292,15 +309,35 @@ class FileTransfers(BlobOperations):
         Raises NotFound if the object does not exist. Fails with the code CONDITION_FAILED if another download is
         writing to `path`.
         """
-        with self.context.each_request_within(deadline_s), self.context.tasks.until_closed():
+        with self.context.each_request_within(deadline_s):
+            return await self.download(
+                bucket, key, path, PartialFiles(), version=version, if_changed=if_changed, progress=progress
+            )
+
+    async def download(
+        self,
+        bucket: str,
+        key: str,
+        path: str | Path,
+        partial_files: PartialFiles,
+        *,
+        version: str = "",
+        if_changed: bool,
+        progress: Progress,
+    ) -> Object:
+        """Do what `download_file` does. Many downloads can share `partial_files`, and so one listing of a directory."""
+        with self.context.tasks.until_closed():
             record = await self.find(bucket, key, version=version)
             if not (if_changed and _is_up_to_date(Path(path), record)):
-                await self._download(record, path, ProgressReporter(progress, record.size, self.context.tasks))
+                await self._write_to_file(record, path, partial_files, progress)
         return object_from_record(record)
 
-    async def _download(self, record: BlobObject, path: str | Path, reporter: ProgressReporter) -> None:
+    async def _write_to_file(
+        self, record: BlobObject, path: str | Path, partial_files: PartialFiles, progress: Progress
+    ) -> None:
         """Write an object to `path`, continuing after what an earlier attempt has written."""
-        with _open_download_target(Path(path), record) as file:
+        reporter = ProgressReporter(progress, record.size, self.context.tasks)
+        with _open_download_target(Path(path), record, partial_files) as file:
             offset = file.tell() if file.seekable() else 0
             await reporter.add(offset)
             async for piece in split_into_blocks(self._read_with_retries(record, offset), IO_BYTES):
@@ -316,9 +353,15 @@ def _write_piece(file: IO[bytes], piece: bytes, path: str | Path) -> None:
         raise OSError(error.errno, error.strerror, str(path)) from None
 
 
-def _matches_file(record: BlobObject, size: int, mtime: str) -> bool:
+def format_mtime(stat: os.stat_result) -> str:
+    """Return a file's modification time as text, in seconds since 1970."""
+    mtime_s = Decimal(stat.st_mtime_ns).scaleb(-9)  # a float would lose the nanoseconds
+    return f"{mtime_s.normalize():f}"
+
+
+def matches_file(existing: Object, size: int, mtime: str) -> bool:
     """Return whether an object was uploaded from a file with this size and modification time."""
-    return record.size == size and from_pairs(record.about.meta).get(MTIME) == mtime
+    return existing.size == size and (existing.meta or {}).get(MTIME) == mtime
 
 
 def _mtime_ns(record: BlobObject) -> int:
@@ -354,18 +397,18 @@ def _as_stored_ns(directory: Path, mtime_ns: int) -> int:
 
 
 @contextmanager
-def _open_download_target(path: Path, record: BlobObject) -> Iterator[IO[bytes]]:
+def _open_download_target(path: Path, record: BlobObject, partial_files: PartialFiles) -> Iterator[IO[bytes]]:
     """Open the file to which a download writes: `path` itself for a device or a pipe, and otherwise a partial file."""
     if path.exists() and not path.is_file():  # a device or a pipe; opening a directory raises an error
         with path.open("wb") as file:
             yield file
         return
-    with _open_partial_file(path.resolve(), record) as file:
+    with _open_partial_file(path.resolve(), record, partial_files) as file:
         yield file
 
 
 @contextmanager
-def _open_partial_file(path: Path, record: BlobObject) -> Iterator[IO[bytes]]:
+def _open_partial_file(path: Path, record: BlobObject, partial_files: PartialFiles) -> Iterator[IO[bytes]]:
     """Open and lock a hidden partial file beside `path` for appending, and rename it to `path` if the block succeeds.
 
     The file then has the object's modification time and the permissions of the file that it replaces. Success also
@@ -374,7 +417,7 @@ def _open_partial_file(path: Path, record: BlobObject) -> Iterator[IO[bytes]]:
     # The partial file is named `.HASH_OF_FILE_NAME-HASH_OF_VERSION.part`.
     prefix = f".{_short_hash(path.name)}-"
     version = f"{record.version} {record.made_ms} {record.etag}"
-    partial_path = path.with_name(f"{prefix}{_short_hash(version)}.part")
+    partial_path = path.with_name(f"{prefix}{_short_hash(version)}{PARTIAL_SUFFIX}")
     with partial_path.open("ab") as file:
         try:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -388,10 +431,7 @@ def _open_partial_file(path: Path, record: BlobObject) -> Iterator[IO[bytes]]:
         with suppress(OverflowError, OSError):  # the metadata may contain a time that no file can have
             os.utime(partial_path, ns=(_mtime_ns(record), _mtime_ns(record)))
         partial_path.replace(path)
-        with suppress(PermissionError):  # A directory may be writable but not readable.
-            for name in os.listdir(path.parent):  # `glob` takes several times as long for each name
-                if name.startswith(prefix) and name.endswith(".part"):
-                    path.with_name(name).unlink(missing_ok=True)
+        partial_files.remove(path.parent, prefix)
 
 
 def _short_hash(text: str) -> str:

@@ -36,7 +36,7 @@ from tenfold.client.core.fencing import Fenced, parse_fences
 from tenfold.client.core.iteration import PagedIteration
 from tenfold.client.stream.topics import Topics
 from tenfold.cluster import extensions
-from tenfold.cluster.errors import Code, TenfoldError, invalid, partly_applied
+from tenfold.cluster.errors import Code, PermissionDenied, TenfoldError, invalid, partly_applied
 from tenfold.cluster.formats.sigv4 import presign_url
 from tenfold.proto.gen.blob_pb2 import BlobNotice, BlobOp, BlobQuery, BlobRule, BlobSettings
 
@@ -388,9 +388,9 @@ class BlobStore(FileTransfers):
         return PagedIteration(self.context, self._scan(bucket, prefix, delimiter, after, versions, limit), deadline_s)
 
     async def _scan(
-        self, bucket: str, prefix: str, delimiter: str, after: str, versions: bool, limit: int | None
+        self, bucket: str, prefix: str, delimiter: str, after: str, versions: bool, limit: int | None, **fields: bool
     ) -> AsyncGenerator[Sequence[Object]]:
-        filters = {"prefix": prefix, "delimiter": delimiter, "versions": versions}
+        filters = {"prefix": prefix, "delimiter": delimiter, "versions": versions, **fields}
         after_age = 0  # An `age` orders the versions of one key. With `after`, it is the cursor of the listing.
         remaining = limit
         while remaining is None or remaining > 0:
@@ -424,6 +424,18 @@ class BlobStore(FileTransfers):
         with self.context.within(deadline_s):
             pages = self._scan(bucket, prefix, delimiter, after, versions=False, limit=limit)
             return [entry async for page in pages for entry in page]
+
+    async def list_with_metadata(self, bucket: str, prefix: str, limit: int) -> dict[str, Object] | None:
+        """Return the objects whose keys start with `prefix` by key, with their user metadata.
+
+        Return None if there are more than `limit`, or if the caller may not list them.
+        """
+        pages = self._scan(bucket, prefix, "", "", versions=False, limit=limit + 1, described=True, detailed=True)
+        try:
+            objects = {entry.key: entry async for page in pages for entry in page}
+        except PermissionDenied:
+            return None
+        return objects if len(objects) <= limit else None
 
     async def copy(
         self, bucket: str, key: str, to_bucket: str, to_key: str, *, deadline_s: float | None = None

@@ -13,6 +13,7 @@ from typing import NamedTuple
 import typer
 
 from tenfold.client.blob import Blob
+from tenfold.client.blob.files import PartialFiles, format_mtime, matches_file
 from tenfold.client.blob.state import Object
 from tenfold.client.blob.store import BUCKET_NAME
 from tenfold.client.cli.output import Exit, fail
@@ -25,6 +26,8 @@ SCHEME = "s3://"
 CONCURRENT_COPIES = 8
 CONCURRENT_SMALL_COPIES = 128
 """Small objects are stored in the log, so those that are copied at once share commits."""
+LISTED_OBJECTS_PER_FILE_MAX = 4
+"""If the target folder has more objects than this for each file, looking up the files is cheaper than listing it."""
 
 
 class ObjectPath(NamedTuple):
@@ -92,7 +95,7 @@ async def plan_copies(blob: Blob, source: str, target: str, recursive: bool) -> 
     if not _is_local_path(source):
         return await _plan_object_copies(blob, source, target, recursive)
     if not await _starts_with_bucket(blob, source):
-        return _plan_uploads(blob, source, target, recursive)
+        return await _plan_uploads(blob, source, target, recursive)
     if target.startswith((".", "/")):  # No bucket's name does, so this cannot be an upload.
         return await _plan_object_copies(blob, source, target, recursive)
     readings = f"write ./{source} to upload the local one, or {SCHEME}{source} to copy from the bucket"
@@ -118,19 +121,41 @@ def _is_local_path(argument: str) -> bool:
     return not argument.startswith(SCHEME) and Path(argument).exists()
 
 
-def _plan_uploads(blob: Blob, source: str, target: str, recursive: bool) -> list[Copy]:
+async def _plan_uploads(blob: Blob, source: str, target: str, recursive: bool) -> list[Copy]:
     """Plan the upload of the local file `source`, or of every file under it if it is a directory."""
     path = Path(source)
-    if path.is_dir() and not recursive:
-        raise typer.BadParameter(f"{source} is a directory; pass --recursive to copy its contents", param_hint="FROM")
+    files = _find_files(source, recursive)
     location = parse_object_path(target, "TO")
-    files = sorted(entry for entry in path.rglob("*") if entry.is_file()) if path.is_dir() else [path]
+    listed = None
+    if len(files) > 1:
+        limit = LISTED_OBJECTS_PER_FILE_MAX * len(files)
+        listed = await blob._store.list_with_metadata(location.bucket, location.folder, limit)
+    needs_lookup = recursive and listed is None
     copies = []
     for file in files:
-        name = file.relative_to(path).as_posix() if path.is_dir() else file.name
-        upload = partial(blob.upload_file, file, *location.destination(name, recursive), if_changed=recursive)
-        copies.append(Copy(file.stat().st_size, upload))
+        name = file.name if file == path else file.relative_to(path).as_posix()
+        destination = location.destination(name, recursive)
+        stat = file.stat()
+        existing = listed.get(destination.key) if listed else None
+        if existing and matches_file(existing, stat.st_size, format_mtime(stat)):
+            copies.append(Copy(stat.st_size, _skip))
+        else:
+            copies.append(Copy(stat.st_size, partial(blob.upload_file, file, *destination, if_changed=needs_lookup)))
     return copies
+
+
+def _find_files(source: str, recursive: bool) -> list[Path]:
+    """Return the file `source`, or every file under it if it is a directory."""
+    path = Path(source)
+    if not path.is_dir():
+        return [path]
+    if not recursive:
+        raise typer.BadParameter(f"{source} is a directory; pass --recursive to copy its contents", param_hint="FROM")
+    return sorted(entry for entry in path.rglob("*") if entry.is_file())
+
+
+async def _skip(*, progress: Callable[[int, int], object]) -> None:
+    """Leave a destination that is up to date as it is."""
 
 
 async def _plan_object_copies(blob: Blob, source: str, target: str, recursive: bool) -> list[Copy]:
@@ -145,6 +170,7 @@ async def _plan_object_copies(blob: Blob, source: str, target: str, recursive: b
     objects = await _list_folder(blob, origin) if recursive else await _list_one_object(blob, origin)
     if not objects:
         fail(Exit.FAILED, f"no such file: {source}, and no object {origin.key!r} in bucket {origin.bucket!r}")
+    partial_files = PartialFiles()
     copies = []
     for entry in objects:
         _, _, base_name = entry.key.rpartition("/")
@@ -155,7 +181,9 @@ async def _plan_object_copies(blob: Blob, source: str, target: str, recursive: b
             copies.append(Copy(entry.size or 0, copy, is_within_cluster=True))
         else:
             file = _prepare_download_path(target, name, recursive)
-            download = partial(blob.download_file, origin.bucket, entry.key, file, if_changed=recursive)
+            download = partial(
+                blob._store.download, origin.bucket, entry.key, file, partial_files, if_changed=recursive
+            )
             copies.append(Copy(entry.size or 0, download))
     return copies
 

@@ -247,9 +247,12 @@ async def test_concurrent_changes_to_the_rules_of_a_bucket_all_take_effect(nodes
 
 def test_a_second_download_to_the_same_path_is_refused_and_leaves_the_first_intact(tmp_path):
     path = tmp_path / "download"
-    with files._open_download_target(path, BlobObject()) as first:
+    with files._open_download_target(path, BlobObject(), files.PartialFiles()) as first:
         first.write(b"data")
-        with pytest.raises(TenfoldError, match="another download"), files._open_download_target(path, BlobObject()):
+        with (
+            pytest.raises(TenfoldError, match="another download"),
+            files._open_download_target(path, BlobObject(), files.PartialFiles()),
+        ):
             pass
     assert path.read_bytes() == b"data"
 
