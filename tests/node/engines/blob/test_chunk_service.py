@@ -72,3 +72,15 @@ async def test_a_file_that_the_disk_fails_to_remove_is_found_again_and_removed_l
         assert not await service.remove(CHUNK, Removal.GARBAGE)
     await service.rescan()
     assert await service.remove(CHUNK, Removal.GARBAGE)
+
+
+async def test_a_small_file_takes_one_call_on_a_thread(tmp_path):
+    calls = []
+
+    async def run_blocking(function, *arguments):
+        calls.append(function)
+        return function(*arguments)
+
+    files = ChunkFiles(RealFolder(tmp_path / "chunks"))
+    await ChunkService(files, tmp_path / "master-keys", run_blocking).write_file(CHUNK, single_block(b"data"))
+    assert len(calls) == 1 and files.read_blocks(CHUNK, 0, 1) == [b"data"]
