@@ -60,11 +60,17 @@ async def fetch(client: Client, request: api.FetchRequest) -> api.FetchResponse:
         request.topic, request.partition, request.offset, wait=seconds("wait_ms", request.wait_ms)
     )
     response = api.FetchResponse(next_offset=next_offset)
-    for record in records:
-        headers = [api.Header(name=name, value=value) for name, value in record.headers]
-        response.records.add(
-            offset=record.offset, time_ms=record.time_ms, key=record.key, value=record.value, headers=headers
-        )
+    add_record = response.records.add
+    for _, _, offset, time_ms, key, value, headers in records:
+        message = add_record()  # Hot path: setting fields is faster than passing them as keywords.
+        message.offset = offset
+        message.time_ms = time_ms
+        if key is not None:
+            message.key = key
+        if value is not None:
+            message.value = value
+        for header_name, header_value in headers:
+            message.headers.add(name=header_name, value=header_value)
     return response
 
 
