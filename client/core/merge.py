@@ -1,7 +1,7 @@
 """A k-way merge of sorted sources that are read in pages."""
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator, Sequence
 from heapq import heapify, heappop, heapreplace
 from typing import TYPE_CHECKING
 
@@ -19,7 +19,7 @@ async def merge_sorted[T](
     Each source yields pages, which may be empty. Its items must be sorted, and none may be None. A source is asked for
     its next page only after all of its earlier items have been yielded.
     """
-    unmerged = [iter(list[T]()) for _ in sources]
+    unmerged: list[Iterator[T]] = [iter(()) for _ in sources]  # the rest of the current page of each source
 
     async def start_next_page(index: int) -> T | None:
         """Return the first item of a source's next page that has one, or None at the source's end."""
