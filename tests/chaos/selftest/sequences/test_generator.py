@@ -48,7 +48,8 @@ def test_writes_are_retried_after_each_fault_and_after_the_last_removals(monkeyp
     steps.note_fault()
     assert next(steps.draw_round()).operation == RETRY
     ending = [step.operation for step in steps.draw_ending()]
-    assert ending[::2] == ["receive", "ack", "drain", "purge", "drop"] and set(ending[1::2]) == {RETRY}
+    assert ending[::2] == ["receive", "ack", "take_deliveries", "drain", "purge", "drop"]
+    assert set(ending[1::2]) == {RETRY}
 
 
 async def test_a_step_that_hangs_passes_its_turn_on_once(monkeypatch):
@@ -69,7 +70,7 @@ def test_the_routine_step_follows_a_fault_and_its_retry_without_optional_argumen
         steps.note_fault()
         retry, routine, *_ = steps.draw_round()
         assert (retry.operation, routine.operation) == (RETRY, "put")
-        assert routine.arguments.keys() == {"bucket", "key", "data"}
+        assert routine.arguments.keys() == {"bucket", "key", "data", "form"}
 
 
 def test_before_a_fault_one_sequence_is_emptied_one_loses_a_reply_and_one_rests():
