@@ -48,7 +48,7 @@ def test_writes_are_retried_after_each_fault_and_after_the_last_removals(monkeyp
     steps.note_fault()
     assert next(steps.draw_round()).operation == RETRY
     ending = [step.operation for step in steps.draw_ending()]
-    assert ending[::2] == ["receive", "ack", "take_deliveries", "drain", "purge", "drop"]
+    assert ending[::2] == ["receive", "ack", "take_deliveries", "ack_all", "drain", "purge", "drop"]
     assert set(ending[1::2]) == {RETRY}
 
 
