@@ -23,6 +23,7 @@ class FailureKind(StrEnum):
     WRONG_ENTRY_APPLIED = "one entry an index"
     STATE_MISMATCH = "one digest at one index"
     OUTDATED_READ = "reads are recent"
+    FALSE_REFUSAL = "definite failures are true"
     LOST_DURABLE_STATE = "durable is durable"
     FALSE_QUARANTINE = "no false alarm"
     ELECTED_WITHOUT_MAJORITY = "majorities of both lists"

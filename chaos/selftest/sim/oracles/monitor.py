@@ -28,6 +28,7 @@ from tenfold.chaos.selftest.sim.oracles.failures import Failure, FailureKind
 from tenfold.chaos.selftest.sim.oracles.logs import LogOracle
 from tenfold.chaos.selftest.sim.oracles.promises import PromiseOracle
 from tenfold.chaos.selftest.sim.oracles.reads import ReadOracle
+from tenfold.chaos.selftest.sim.oracles.refusals import RefusalOracle
 from tenfold.cluster.raft.messages import Entry, MessageKind
 from tenfold.node.app import Node
 from tenfold.node.replication.replica import Replica
@@ -78,6 +79,7 @@ class Oracles:
         self._highest_applied: dict[int, int] = {}  # shard -> highest index applied anywhere
         self._commit_indexes: dict[Replica, int] = {}  # replica -> its commit index at the last check
         self._reads = ReadOracle(self.report_violation, self._highest_applied)
+        self._refusals = RefusalOracle(self.report_violation)
         self._durability = DurabilityOracle(self.report_violation)
         self._configurations = ConfigurationOracle(self.report_violation, self.logs.running_replica)
         self._election_oracle = ElectionOracle(self.report_violation, self._configurations.latest_change)
@@ -135,17 +137,18 @@ class Oracles:
         if node is not None:
             self.promises.on_node_stopped(node)
             for replica in node.shards.replicas.values():
-                self._on_replica_stopped(replica)
+                self._on_replica_stopped(node_name, replica)
 
     def _on_replica_closed(self, node: Node, replica: Replica) -> None:
         if replica.shard not in node.shards.quarantined:
             self._configurations.check_dropped(replica)
-        self._on_replica_stopped(replica)
+        self._on_replica_stopped(node.config.node, replica)
 
-    def _on_replica_stopped(self, replica: Replica) -> None:
+    def _on_replica_stopped(self, node_name: str, replica: Replica) -> None:
         """Stop watching a replica whose process has ended or whose node has dropped it."""
         self.logs.on_replica_stopped(replica)
         self._configurations.on_replica_stopped(replica)
+        self._refusals.on_replica_stopped(node_name, replica)
         self._watched.discard(replica)
         self._commit_indexes.pop(replica, None)
 
@@ -160,6 +163,7 @@ class Oracles:
         self._node_names[replica.shard, replica.core.replica] = node_name
         self.logs.on_replica_started(replica)
         self._reads.watch(node_name, node, replica)
+        self._refusals.watch(node_name, replica)
         self._election_oracle.watch(replica)
 
         def check_and_apply(entry: Entry, *, want_results: bool) -> list[Outcome] | None:
@@ -296,6 +300,7 @@ class Oracles:
             )
         self._commit_indexes[replica] = core.commit_index
         self.promises.check_acknowledged(replica)
+        self._refusals.check(node_name, replica)
         self.logs.check_new_entries(node_name, replica)
         if not thorough:
             return

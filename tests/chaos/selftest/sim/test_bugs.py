@@ -26,6 +26,7 @@ def test_every_bug_prefers_a_fault_profile_that_exists():
     ("bug", "kind"),
     [
         ("said-before-synced", FailureKind.BROKEN_ACKNOWLEDGEMENT),
+        ("deposed-is-definite", FailureKind.FALSE_REFUSAL),
         ("ttl-ends-early", FailureKind.WRONG_EXPIRY),
         ("releases-anothers", FailureKind.BROKEN_LOCK),
         ("blobs-ignore-conditions", FailureKind.NOT_LINEARIZABLE),
