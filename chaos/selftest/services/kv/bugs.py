@@ -1,7 +1,7 @@
-"""Planted bugs of deletes, expiry and abandoned writes, which the `kv` workload has on real processes."""
+"""Planted bugs of deletes, expiry, scans and abandoned writes."""
 
 import asyncio
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Iterator
 from contextlib import suppress
 
 from tenfold.chaos.selftest.bugs.patch import collect_bugs, plant
@@ -13,9 +13,11 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ports import View
 from tenfold.node.engines.kv.machine import _EXPIRY_PREFIX, KvMachine, _expiry_key
 from tenfold.node.replication.state_machine.interface import Stamp
+from tenfold.node.storage import view as storage_view
 from tenfold.proto.gen.kv_pb2 import KvOp, KvOpResult
 
 ORIGINAL_APPLY_OP = KvMachine._apply_op
+ORIGINAL_MERGE_OVERLAY = storage_view.merge_overlay
 ORIGINAL_PULSE = KvMachine.pulse
 ORIGINAL_WRITE = Kv._write
 
@@ -52,6 +54,16 @@ async def scans_end_at_errors(scan: Scan) -> AsyncGenerator[KvItem]:
     with suppress(TenfoldError):
         while chunk := await scan._take(1):
             yield chunk[0]
+
+
+@plant(storage_view, "merge_overlay")
+def reverse_scans_prefer_disk(
+    pairs: Iterator[tuple[bytes, bytes]], overlay: list[tuple[bytes, bytes | None]], reverse: bool
+) -> Iterator[tuple[bytes, bytes]]:
+    """A reverse scan returns a key's value on disk, although a newer one is in memory."""
+    stored = dict(pairs)
+    newer = [(key, value) for key, value in overlay if not (reverse and key in stored)]
+    return ORIGINAL_MERGE_OVERLAY(iter(stored.items()), newer, reverse)
 
 
 BUGS = collect_bugs(vars())

@@ -1,5 +1,6 @@
 """The operations on keys, and the transactions across shards."""
 
+import asyncio
 import itertools
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -41,6 +42,8 @@ TTLS = (*SHORT_TIMERS_S, LONG_S)
 EXPIRY = Maybe([*({"ttl": seconds} for seconds in TTLS), *({"ttl_ms": round(1000 * seconds)} for seconds in TTLS)])
 CONSISTENCY = Maybe(["lease"])
 WRITES = ("put", "delete", "increment", "compare_and_set", "compare_and_delete")
+STORED_S = 0.2
+"""A quiet node has passed a write on to its storage engine by then."""
 EVENT_FIELDS = ("change", "key", "value", "version")
 INVALID = ({"key": ""}, {"key": "k" * 4097}, {"ttl": 0}, {"ttl": 3651 * 86_400}, {"ttl": 1, "ttl_ms": 1})
 
@@ -260,6 +263,18 @@ class Keys(FencedTable):
     @operation(Role.READS, start=NEAR_KEYS, limit=Maybe([1, 3]), reverse=FLAG, keys_only=FLAG, consistency=CONSISTENCY)
     async def scan(self, start: str, **options: Any) -> None:
         await self._scan(start=self._key(start), end=self._key("n"), **options)
+
+    @operation(Role.CHANGES, 4, entries=_entries(NEAR_KEYS, WRITES), limit=Maybe([1, 3]), consistency=CONSISTENCY)
+    async def read_own_writes(self, entries: Json, limit: int | None = None, **options: Any) -> None:
+        """Read in every way without a pause, while the nodes have the writes in memory and older values on disk."""
+        keys = [self._key(key) for _kind, key, *_ in entries]
+        await self._kv.batch([Put(key, b"1") for key in keys])
+        await asyncio.sleep(STORED_S)
+        await self.batch(entries)
+        for reverse, keys_only in itertools.product((True, False), repeat=2):
+            await self._scan(prefix=self._key(""), limit=limit, reverse=reverse, keys_only=keys_only, **options)
+        await self._kv.get_many(keys, **options)
+        await self._kv.count(self._key(""), **options)
 
     @operation(Role.READS, start=NEAR_KEYS, consistency=CONSISTENCY)
     async def count(self, start: str, **options: Any) -> None:

@@ -20,6 +20,7 @@ from collections import deque
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from enum import Enum
+from itertools import cycle
 from typing import NamedTuple
 
 from tenfold.chaos.selftest.services.kv.side_checks import LINEARIZABLE_LEVELS
@@ -78,6 +79,7 @@ class ClientStore:
 
     def __init__(self, kv: Kv, rng: random.Random) -> None:
         self._kv = kv
+        self._is_reverse = cycle((True, False))
         self._random = rng
 
     async def put(self, key: str, value: str, *, deadline_s: float) -> int:
@@ -123,7 +125,8 @@ class ClientStore:
             path = self._choose_path()
             if path is AccessPath.BATCH_OR_SCAN:
                 next_key = key + "\0"  # the smallest key above `key`
-                scan = kv.scan(start=key, end=next_key, consistency=consistency, deadline_s=limit_s)
+                reverse = next(self._is_reverse)
+                scan = kv.scan(start=key, end=next_key, reverse=reverse, consistency=consistency, deadline_s=limit_s)
                 values = [KvValue(item.value, item.version) async for item in scan]
                 return values[0] if values else None
             if path is AccessPath.TRANSACTION:
