@@ -9,12 +9,14 @@ A client must be tapped before it starts.
 
 import asyncio
 from bisect import bisect_left
-from collections.abc import AsyncGenerator, Awaitable, Callable
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
+from contextlib import aclosing, contextmanager
+from copy import deepcopy
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from tenfold.client.client import Client
+from tenfold.cluster.errors import Code
 from tenfold.cluster.ports import Channel, ChannelBroken, Dial, Stream
 from tenfold.proto.gen import node_pb2
 
@@ -31,6 +33,22 @@ Interceptor = Callable[[Channel, node_pb2.CallRequest, float], Awaitable[node_pb
 async def send_call(channel: Channel, request: node_pb2.CallRequest, timeout_s: float) -> node_pb2.CallReply:
     reply: node_pb2.CallReply = await channel.call("Node", "Call", request, timeout_s=timeout_s)
     return reply
+
+
+def without_shard(shard: int) -> Interceptor:
+    """Return an interceptor with which a client finds no leader of one shard, and reaches all others."""
+
+    async def refuse(channel: Channel, request: node_pb2.CallRequest, timeout_s: float) -> node_pb2.CallReply:
+        passed = deepcopy(request)
+        del passed.requests[:]
+        passed.requests.extend(part for part in request.requests if part.shard != shard)
+        reply = await send_call(channel, passed, timeout_s) if passed.requests else node_pb2.CallReply()
+        for position, part in enumerate(request.requests):
+            if part.shard == shard:
+                reply.replies.insert(position, node_pb2.SubReply(code=Code.NOT_LEADER))
+        return reply
+
+    return refuse
 
 
 def follow_partitions(client: Client, links: ClientLinks | None) -> Client:
@@ -64,11 +82,21 @@ class Link:
         self._now_ns = now_ns
         self._restorations_ns: list[int] = []
         self._messages_left: int | None = None
+        self._messages_until_reset: int | None = None
         self._waits: list[asyncio.Timeout] = []
 
     def cut_after(self, messages: int) -> None:
         """Let so many further requests, replies or blocks pass, and then cut."""
         self._messages_left = messages
+
+    @contextmanager
+    def resetting_after(self, messages: int) -> Iterator[None]:
+        """Break the open calls and streams once, after so many messages of the block. New ones work at once."""
+        self._messages_until_reset = messages
+        try:
+            yield
+        finally:
+            self._messages_until_reset = None
 
     def cut(self) -> None:
         """Break the open calls and streams, and refuse new ones until `restore`."""
@@ -123,6 +151,12 @@ class Link:
             self.cut()
         elif self._messages_left is not None:
             self._messages_left -= 1
+        elif self._messages_until_reset is not None and not self.is_cut:
+            self._messages_until_reset -= 1
+            if self._messages_until_reset < 0:
+                self._messages_until_reset = None
+                self.cut()
+                self.restore()
 
 
 class TappedChannel:

@@ -9,11 +9,13 @@ refers to it. `BodyReferences` counts those references, and garbage collection d
 
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import suppress
+from typing import Any
 
 from tenfold.chaos.selftest.bugs.patch import collect_bugs, inject_bug, plant
-from tenfold.client.blob import chunk_upload
+from tenfold.client.blob import chunk_upload, sources
 from tenfold.client.blob.coding import ErasureCode
 from tenfold.client.blob.operations import BlobOperations
+from tenfold.client.core.user_threads import UserThreads
 from tenfold.cluster.blobs.redundancy import Layout
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.formats.chunks import BLOCK_BYTES
@@ -30,6 +32,7 @@ from tenfold.node.storage import chunks
 from tenfold.proto.gen.blob_pb2 import BlobAnswer, BlobBody, BlobObject, BlobResult, Chunks, ListChunks
 
 ORIGINAL_PUT = Objects.put
+ORIGINAL_READ_FILE = sources.read_file
 ORIGINAL_COPY = Objects.copy
 ORIGINAL_CHECK_WRITE_CONDITIONS = ObjectVersions.check_write_conditions
 ORIGINAL_POLL = Repairer._poll
@@ -175,6 +178,12 @@ async def downloads_end_at_errors(
     with suppress(TenfoldError):
         async for block in blobs.read_blocks(record, start, end):
             yield block
+
+
+@plant(sources, "read_file", found_by="blob-long-calls")
+def retries_do_not_rewind(file: Any, threads: UserThreads, start: int | None = None) -> AsyncIterator[bytes]:
+    """A retried upload stores only what the failed attempt had not read from its file."""
+    return ORIGINAL_READ_FILE(file, threads)
 
 
 BUGS = collect_bugs(vars())

@@ -3,7 +3,7 @@
 import asyncio
 import itertools
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, nullcontext
 from io import BytesIO
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -23,6 +23,8 @@ from tenfold.proto.gen.blob_pb2 import BlobAnswer, BlobQuery
 OBJECT_BYTES = 2 * BLOCK_BYTES + 1234
 LISTED_KEYS = 6
 PAGE_ENTRIES = 3
+RESET_SHARE = 0.5
+MESSAGES_BEFORE_RESET = range(2, 9)
 
 OpenFile = AbstractAsyncContextManager[Reader | Writer]
 
@@ -132,7 +134,11 @@ async def upload_encrypted_fragments(journey: Journey) -> None:
 
 
 async def _keep_uploading(journey: Journey) -> None:
-    """Upload from each kind of source in turn, so that a disruption falls into the transfer."""
+    """Upload from each kind of source in turn, so that a disruption falls into the transfer.
+
+    Few faults cause a retry, because a majority of the files suffices. Uploads therefore also have their connections
+    reset: each source's first at once, and later ones at random.
+    """
     blobs = journey.client.blob
     bucket = journey.prefix
     content = journey.rng.randbytes(OBJECT_BYTES)
@@ -165,8 +171,13 @@ async def _keep_uploading(journey: Journey) -> None:
     journey.rng.shuffle(uploads)
     for number, create_upload in zip(journey.rounds(), itertools.cycle(uploads), strict=False):
         key = f"upload-{number}"
-        await journey.until_disruption()
-        await _check_upload(journey, create_upload(key), key, content)
+        upload = create_upload(key)
+        is_first = number <= len(uploads)
+        if not (is_first and upload.is_retried):
+            await journey.until_disruption()
+        is_reset = upload.is_retried and not journey.is_over and (is_first or journey.rng.random() < RESET_SHARE)
+        with journey.link.resetting_after(journey.rng.choice(MESSAGES_BEFORE_RESET)) if is_reset else nullcontext():
+            await _check_upload(journey, upload, key, content)
 
 
 async def _check_upload(journey: Journey, upload: _Upload, key: str, content: bytes) -> bool:
