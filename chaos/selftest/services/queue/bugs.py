@@ -4,16 +4,18 @@ Most of the bugs wrap `Store.run`, which applies one queue operation to a shard'
 serialized result. In the table `message`, `receives` counts the deliveries and `due` is when the message is visible.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 
 from tenfold.chaos.selftest.bugs.patch import collect_bugs, plant
 from tenfold.client.queue.in_flight import InFlightMessages
 from tenfold.client.queue.operations import Message
+from tenfold.client.txn.outbox import OutboxDelivery, Share
 from tenfold.cluster.errors import TenfoldError
 from tenfold.node.engines.database.database import Database
 from tenfold.node.engines.database.machine import DatabaseMachine
 from tenfold.node.engines.queue.deduplication import DeduplicationTable
+from tenfold.node.engines.queue.groups import GroupHead, _GroupSearch
 from tenfold.node.engines.queue.messages import MessageTable
 from tenfold.node.engines.queue.store import Store
 from tenfold.node.engines.queue.tables import MessageRow
@@ -21,6 +23,8 @@ from tenfold.proto.gen.queue_pb2 import QueueOp, QueueOpResult, QueueSettings
 from tenfold.proto.gen.txn_pb2 import TxnOp
 
 ORIGINAL_RUN = Store.run
+ORIGINAL_AVAILABLE = _GroupSearch._available
+ORIGINAL_DELETE_ENTRIES = OutboxDelivery._delete_entries
 ORIGINAL_FIND_ORIGINAL = DeduplicationTable.find_original
 ORIGINAL_SELECT_READY = MessageTable.select_ready
 
@@ -178,6 +182,22 @@ async def consumers_end_in_outages(in_flight: InFlightMessages, count: int, wait
             )
     in_flight._held |= dict.fromkeys(messages, False)
     return messages
+
+
+@plant(_GroupSearch, "_available", found_by="queue-conforms")
+def only_heads_lock_groups(search: _GroupSearch, groups: Iterable[str]) -> Iterator[GroupHead]:
+    """The first message of a group is delivered again while a later one is in flight."""
+    search._parameters["exclusive"] = False
+    return ORIGINAL_AVAILABLE(search, groups)
+
+
+@plant(OutboxDelivery, "_delete_entries", found_by="queue-moved-once")
+async def outboxes_drop_undelivered(
+    delivery: OutboxDelivery, source: int, arrived: Sequence[Share], oldest_numbers: Sequence[int]
+) -> None:
+    """A delivery to one shard also deletes the earlier entries for a shard that it has not reached."""
+    delivered = [number for number in oldest_numbers if any(number in share.numbers for share in arrived)]
+    await ORIGINAL_DELETE_ENTRIES(delivery, source, arrived, delivered)
 
 
 BUGS = collect_bugs(vars())

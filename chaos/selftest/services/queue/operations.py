@@ -44,6 +44,7 @@ ATTRIBUTES = Maybe([{"kind": "resize", "size": 17}, {"name": "é", "digits": "17
 FENCE = Maybe(["current", "outdated"])
 INVALID_SENDS = ({"priority": 10}, {"at": 1, "delay": 1}, {"attributes": dict.fromkeys("abcdefghijk", 1)})
 OUTCOMES = ("processed", "processed", "raises", "unfinished", "released")
+USES_OF_RECEIPTS = ("keep", "extend", "release", "release", "postpone", "ack")
 IDLE_S = 0.05
 JOB_S = 0.01
 RELEASED_S = 0.6 * RELEASE_DEADLINE_S
@@ -58,6 +59,11 @@ def _draw_outcomes(dice: Dice) -> Json:
 def _draw_jobs(dice: Dice) -> Json:
     """Return how often each job of each group fails."""
     return {group: dice.choices((0, 0, 0, 1, 2), k=dice.randint(1, 3)) for group in GROUPS[:2]}
+
+
+def _draw_batches(dice: Dice) -> Json:
+    """Return, for each of a few receives, what becomes of each message that it asks for."""
+    return [dice.choices(USES_OF_RECEIPTS, k=dice.randint(2, 3)) for _ in range(5)]
 
 
 async def advance_shard_time(client: Client, tag: str) -> None:
@@ -502,6 +508,31 @@ class Queues(QueueTable):
         await self.check("consume", self.within(RELEASED_S, consume()), queue, concurrency=concurrency)
         await self._queues.state(queue)
         await self._peek(self._results, count=PEEK_COUNT_MAX)
+        await self._queues.drop(queue)
+
+    @operation(Role.CHANGES, 4, batches=_draw_batches, fifo=lambda dice: dice.choice([True, True, False]))
+    async def split_batches(self, batches: list[list[str]], fifo: bool) -> None:
+        """Treat the messages of each receive differently, so that the next meets a group in mixed states.
+
+        Independent steps seldom get there. The queue is new, because a backlog or a setting would get in the way.
+        """
+        queue = f"{self._results}-batches-{next(self._serials)}"
+        await self._queues.create(queue, fifo=fifo, visibility=LONG_S)
+        for group in GROUPS:
+            await self._queues.send_many(queue, [self._body("0B#") for _ in range(3)], group=group)
+        for uses in batches:
+            messages = await self._receive(queue, count=len(uses))
+            if messages:
+                self._receipts.pop()  # Other steps know only the sequence's own queues.
+            for message, use in zip(messages, uses, strict=False):
+                match use:
+                    case "extend":
+                        await self._queues.extend(message, seconds=LONG_S)
+                    case "release" | "postpone":
+                        await self._queues.release(message, delay=0 if use == "release" else LONG_S)
+                    case "ack":
+                        await self._queues.ack(message)
+        await self._describe(queue)
         await self._queues.drop(queue)
 
     @operation(Role.CHANGES, 5, position=recent, delay=Maybe(TIMERS), tried=Maybe([False]))

@@ -11,6 +11,7 @@ from tenfold.chaos.selftest.scenarios.scenario import NoOccasion, OnFailover, Sc
 from tenfold.chaos.selftest.scenarios.steps import ADD_FAILOVERS, ENDLESS_S
 from tenfold.chaos.selftest.scenarios.trial import CALL_DEADLINE_S, Trial
 from tenfold.chaos.selftest.services.queue.background import BACKGROUND_PROBES
+from tenfold.chaos.selftest.tap.connections import Tap, without_shard
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
 from tenfold.client.client import Client
 from tenfold.client.queue.operations import Message
@@ -120,6 +121,45 @@ async def move_dead_letters(trial: Trial) -> None:
         return await _move_out_of_failing_shard(trial)
     async with trial.stage.new_client(CALL_DEADLINE_S) as client:  # The trial's own client loses replies.
         await run_together([_move_out_of_failing_shard(trial), _move_into_failing_shard(trial, client)])
+        await _move_past_unreachable_shard(trial, client)
+
+
+def _name_in(client: Client, shard: int, prefix: str) -> str:
+    names = (f"{prefix}-{number}" for number in itertools.count())
+    return next(name for name in names if client.txn.shard_of(name.encode()) == shard)
+
+
+async def _move_past_unreachable_shard(trial: Trial, client: Client) -> None:
+    """Two workers move messages through one outbox, and exit. Both reach only one of the two targets."""
+    queues = trial.calls.follow(client).queue
+    shards = range(1, trial.stage.shards + 1)
+    source_shard, unreachable = trial.rng.sample(shards, 2)
+    reachable = trial.rng.choice([shard for shard in shards if shard != unreachable])
+    targets = {
+        _name_in(client, source_shard, trial.new_name()): _name_in(client, shard, trial.new_name())
+        for shard in (unreachable, reachable)
+    }
+    for source, dead_letters in targets.items():
+        await queues.create(dead_letters)
+        await queues.create(source, max_receives=1, dead_letters=dead_letters)
+        await queues.send(source, "job")
+        await queues.receive(source, visibility=0)
+    for source in targets:
+        worker = trial.stage.new_client(CALL_DEADLINE_S)
+        Tap(worker, without_shard(unreachable))
+        async with worker:
+            await trial.calls.follow(worker).queue.receive(source, visibility=0)
+            await worker.txn.deliver_to_reachable_shards(source_shard)
+
+    async def has_arrived(source: str) -> bool:
+        await queues.receive(source, visibility=0)
+        await client.txn.deliver_outbox(source_shard)
+        return (await queues.state(targets[source])).ready > 0
+
+    for source, dead_letters in targets.items():
+        subject = f"after workers without access to shard {unreachable} had moved it, the message from {source}"
+        await steps.eventually(partial(has_arrived, source), f"{subject} was not in {dead_letters}")
+        expect((await queues.state(dead_letters)).ready, 1, f"the number of messages from {source} in {dead_letters}")
 
 
 async def _move_into_failing_shard(trial: Trial, client: Client) -> None:
