@@ -21,6 +21,7 @@ from tenfold.node.engines.cache.memory.values import Value
 from tenfold.node.engines.cache.persistence.ordering import WriteOrdering
 from tenfold.node.engines.cache.persistence.store import BoundStore
 from tenfold.node.engines.cache.persistence.write_buffer import WriteBuffer
+from tenfold.node.engines.cache.reply import Context
 from tenfold.node.engines.cache.sharding.handover import Handover
 from tenfold.node.protocols.redis.channels import Channels, Subscriber
 from tenfold.node.replication.tickets import Proposal
@@ -29,6 +30,7 @@ from tenfold.proto.gen.txn_pb2 import Txn, TxnCommand, TxnOp
 ORIGINAL_GET = Cache.get
 ORIGINAL_FLUSH = WriteBuffer.flush
 ORIGINAL_ON_EXTERNAL_WRITE = WriteBuffer.on_external_write
+ORIGINAL_ON_HAND_OVER = Handover.on_hand_over
 ORIGINAL_ON_PROPOSAL = WriteOrdering.on_proposal
 ORIGINAL_RUN_TRANSACTION = Database._run_transaction
 ORIGINAL_VOLATILE_PUT = Keyspace.put
@@ -140,6 +142,17 @@ def cache_values_return(handover: Handover, shard: int, term: int) -> int:
     """A leader that has discarded its keys answers as if it had never served, so an older leader's keys return."""
     replica = handover._env.shards.replicas.get(shard)
     return 0 if replica is None else replica.previous_terms.get(term, 0)
+
+
+@plant(Handover, "on_hand_over", workload="cache", faults="succession")
+async def cache_inherits_older_terms(
+    handover: Handover, context: Context, shard_word: bytes, term_word: bytes, cursor: bytes
+) -> bytes:
+    """A former leader hands over its keys although a later leader has served since."""
+    retired = handover._retired_states.get(int(shard_word))
+    if retired is not None and retired.term < int(term_word) and handover.shard_states[int(shard_word)] is None:
+        term_word = b"%d" % retired.term
+    return await ORIGINAL_ON_HAND_OVER(handover, context, shard_word, term_word, cursor)
 
 
 @plant(Cache, "get", found_by="cache-long-calls")

@@ -136,7 +136,7 @@ class RacingWriters(BaseWorkload):
 
     async def _configure(self, client: Client) -> None:
         """Configure the databases, and wait until the nodes know. They discard what was written before that."""
-        for number, write, store, max_memory, _label in self._databases:
+        for number, write, store, max_memory, *_ in self._databases:
             await client.cache.configure(number, write=write, store=store, max_memory=max_memory)
         while True:  # A node reports a database once it has its settings.
             nodes = msgspec.json.decode(await _read_statistics(client), type=list[NodeStats])
@@ -201,7 +201,7 @@ class _Lane:
         """The values that were written to the cache, and have not been read from the store."""
 
     def set_mean_pause(self, seconds: float) -> None:
-        self._mean_pause_s = seconds
+        self._mean_pause_s = seconds / self.database.pace
 
     async def run(self) -> None:
         pairs = [*CACHE_PAIRS, *(STORE_PAIRS if self.database.store else ())]

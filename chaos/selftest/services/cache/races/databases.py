@@ -44,6 +44,8 @@ class Database(NamedTuple):
     max_memory: int | None = SMALL_MEMORY_BYTES
     label: str = ""
     """Part of its keys' names, by which the history tells two databases of one mode apart."""
+    pace: float = 1.0
+    """Multiplies the rate of its rounds."""
 
 
 WRITE_THROUGH = Database(9, "through", "cached/", max_memory=None)

@@ -29,8 +29,10 @@ CACHE_PATCHES = (
 """A run that has a `CacheSidecar` must apply these."""
 SMALL_PAGES = Patch(shard_state, "PAGE_BYTES", 1024)
 """A handover takes several pages, between which it can fail."""
-KEEPS_RETIRED_S = (0.0, 0.0, DEADLINE_S, 6 * DEADLINE_S)
+KEEPS_RETIRED_S = (0.0, *[DEADLINE_S, 6 * DEADLINE_S] * 3)
 """Each process draws one of these. With 0, a short outage outlasts a former leader's keys, as a long one does."""
+KEEPS_RETIRED_WITHOUT_PEER_S = (0.0, 0.0, 0.0, 0.0, DEADLINE_S)
+"""The missing peer may have older keys. Those are most dangerous if they outlast the newer ones."""
 REDRAW_EVERY_S = 2.0
 """With a single draw, the nodes would discard their keys in the same order for as long as they run."""
 
@@ -75,5 +77,9 @@ class ForgetfulCacheSidecar(CacheSidecar):
 
     async def _serve(self, server: RedisServer) -> None:
         while True:
-            server.engine.handover.keeps_retired_s = server.engine.env.random.choice(KEEPS_RETIRED_S)
+            peers = [name for name in self.cluster.hosts if name != self.host.name]
+            blocked = [self.cluster.network.link(peer, self.host.name).blocked for peer in peers]
+            if not all(blocked):  # A leader that is isolated keeps the draw with which it has served.
+                choices = KEEPS_RETIRED_WITHOUT_PEER_S if any(blocked) else KEEPS_RETIRED_S
+                server.engine.handover.keeps_retired_s = server.engine.env.random.choice(choices)
             await asyncio.sleep(REDRAW_EVERY_S)

@@ -10,8 +10,9 @@ from tenfold.chaos.selftest.sim.services.cache.sidecar import CACHE_PATCHES, SMA
 from tenfold.chaos.selftest.sim.workloads.base import DATABASE_RANGES, SimulatedWorkload
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadSpec
 
-LARGE_DATABASE = Database(14, "none", max_memory=1 << 20, label="large-")
-"""A small database usually evicts a stale value before anyone reads it."""
+LARGE_DATABASE = Database(14, "none", max_memory=1 << 20, label="large-", pace=6)
+"""A small database usually evicts a stale value before anyone reads it. At this pace, even a leader of two seconds
+replaces or deletes most keys, so that any older copy of them is wrong."""
 
 
 class SimulatedCacheWorkload(SimulatedWorkload):
