@@ -16,8 +16,11 @@ from tenfold.client.cli.typer_classes import RootGroup
 from tenfold.cluster.service_names import all_spellings
 
 COMMON_OPTIONS = ("--dir", "--deadline", "--json")
-REPEATED_WORDS_MAX = 8
-"""Descriptions of at most this many words in all are repeated, because a link to them would be hardly shorter."""
+ALL_COMMON_OPTIONS = "[COMMON]"
+LINK_SAVING_WORDS_MIN = 6
+"""Descriptions are repeated unless a link to them is shorter by this many words."""
+INHERITED_PARAMETERS_MIN = 4
+"""A command that takes all the parameters of an earlier one says so instead of naming them, if there are so many."""
 EXIT_CODES = {
     Exit.OK: "The command succeeded.",
     Exit.FAILED: "The operation failed, or a check found a violation.",
@@ -52,8 +55,32 @@ class Parameter(NamedTuple):
         return f"{self.syntax}: {self.description}" + (f" Default: {self.default}." if self.default else "")
 
 
-type FirstUses = dict[tuple[str, str], tuple[str, str]]
-"""The command that describes a parameter, and the default there, by the parameter's identity."""
+class Described:
+    """What the page has said about the commands so far."""
+
+    def __init__(self) -> None:
+        self.first_uses: dict[tuple[str, str], tuple[str, str]] = {}
+        """The command that describes a parameter, and the default there, by the parameter's identity."""
+        self.parameters_by_command: dict[str, set[Parameter]] = {}
+
+    def largest_subset(self, parameters: list[Parameter]) -> tuple[str, set[Parameter]]:
+        """Return the earlier command with the most parameters, all of which are among these, and its parameters."""
+        subsets = [
+            path
+            for path, earlier in self.parameters_by_command.items()
+            if len(earlier) >= INHERITED_PARAMETERS_MIN and earlier.issubset(parameters)
+        ]
+        if not subsets:
+            return "", set()
+        largest = max(subsets, key=lambda path: len(self.parameters_by_command[path]))
+        return largest, self.parameters_by_command[largest]
+
+    def name_and_other_default(self, parameter: Parameter) -> str:
+        """Return a parameter's name, with its default if that is not the one with which it was described."""
+        _, first_default = self.first_uses[parameter.identity]
+        if parameter.default == first_default:
+            return f"`{parameter.name}`"
+        return f"`{parameter.name}` (default: {parameter.default or 'none'})"
 
 
 def commands() -> dict[str, Any]:
@@ -92,7 +119,7 @@ def blocks() -> Iterator[str]:
     yield table(("Command", "Output"), JSON_EXCEPTIONS)
     yield "## Common options"
     common = [option for option in _options(tree["tenfold kv get"]) if option.name in COMMON_OPTIONS]
-    yield "A command's usage line names those of these options that it takes:"
+    yield f"A command's usage line names those of these options that it takes, or has `{ALL_COMMON_OPTIONS}` for all:"
     yield bullets(map(str, common))
     yield paragraph(
         """Its other options follow below that line. One that several commands share is described with the first of
@@ -105,54 +132,57 @@ def blocks() -> Iterator[str]:
     yield "## Exit codes"
     yield table(("Code", "Meaning"), ((str(code.value), EXIT_CODES[code]) for code in Exit))
     yield "[`tenfold chaos test`](chaos-test.md#verdicts) has rules of its own for the codes 1 and 2."
-    first_uses: FirstUses = {}
+    described = Described()
     for path, command in list(tree.items())[1:]:
         yield f"{'##' if path.count(' ') == 1 else '###'} {path}"
         yield from map(paragraph, command.help.split("\n\n"))
         if path == "tenfold chaos run":
             yield table(("Preset", "Runs"), [(f"`{name}`", preset.summary) for name, preset in PRESETS.items()])
         if not hasattr(command, "commands"):
-            yield from _usage(path, command, common, first_uses)
+            yield from _usage(path, command, common, described)
 
 
 def _link(path: str) -> str:
     return f"[{path.removeprefix('tenfold ')}](#{path.replace(' ', '-')})"
 
 
-def _usage(path: str, command: Any, common: list[Parameter], first_uses: FirstUses) -> Iterator[str]:
-    """Yield a command's usage line and parameters. Those that it is the first to describe join `first_uses`."""
+def _usage(path: str, command: Any, common: list[Parameter], described: Described) -> Iterator[str]:
+    """Yield a command's usage line and parameters."""
     arguments = [argument for argument in command.params if argument.param_type_name == "argument"]
     options = _options(command)
-    own_options = [option for option in options if option not in common]
-    words = [f"[{option.name}]" for option in options if option in common] + (["[OPTIONS]"] if own_options else [])
+    words = [f"[{option.name}]" for option in options if option in common]
+    if len(words) == len(common):
+        words = [ALL_COMMON_OPTIONS]
     yield f"`{' '.join([path, *words, *map(_argument_usage, arguments)])}`"
+    parameters = [argument for argument in map(_argument, arguments) if not _is_obvious(argument, path)]
+    parameters += [option for option in options if option not in common]
+    yield bullets(_entries(path, parameters, described))
+
+
+def _entries(path: str, parameters: list[Parameter], described: Described) -> Iterator[str]:
+    """Yield the list of a command's parameters, with links for those that are `described` already, and add the rest."""
+    earlier_path, inherited = described.largest_subset(parameters)
+    described.parameters_by_command[path] = set(parameters)
     parameters_by_command: dict[str, list[Parameter]] = {path: []}
-    for parameter in [*filterfalse(_is_obvious, map(_argument, arguments)), *own_options]:
-        first_path, _ = first_uses.setdefault(parameter.identity, (path, parameter.default))
+    for parameter in filterfalse(inherited.__contains__, parameters):
+        first_path, _ = described.first_uses.setdefault(parameter.identity, (path, parameter.default))
         parameters_by_command.setdefault(first_path, []).append(parameter)
-    items = []
-    for first_path, parameters in parameters_by_command.items():
-        word_count = sum(len(parameter.description.split()) for parameter in parameters)
-        if first_path == path or word_count <= REPEATED_WORDS_MAX:
-            items += [str(parameter) for parameter in parameters]
+    for first_path, shared in parameters_by_command.items():
+        link = f"{', '.join(map(described.name_and_other_default, shared))}: See {_link(first_path)}."
+        saving = sum(len(str(parameter).split()) for parameter in shared) - len(link.split())
+        if first_path == path or saving < LINK_SAVING_WORDS_MIN:
+            yield from map(str, shared)
         else:
-            names = (_name_and_other_default(parameter, first_uses) for parameter in parameters)
-            items.append(f"{', '.join(names)}: See {_link(first_path)}.")
-    yield bullets(items)
+            yield link
+    if inherited:
+        yield f"All parameters of {_link(earlier_path)}."
 
 
-def _name_and_other_default(parameter: Parameter, first_uses: FirstUses) -> str:
-    """Return a parameter's name, with its default if that is not the one with which it was described."""
-    _, first_default = first_uses[parameter.identity]
-    if parameter.default == first_default:
-        return f"`{parameter.name}`"
-    return f"`{parameter.name}` (default: {parameter.default or 'none'})"
-
-
-def _is_obvious(parameter: Parameter) -> bool:
+def _is_obvious(parameter: Parameter, path: str) -> bool:
     """Return whether an argument's description only spells out its name, as in "QUEUE: The name of the queue"."""
-    noun = parameter.name.lower()
-    return not parameter.default and parameter.description in (f"The {noun}.", f"The name of the {noun}.")
+    noun = path.split()[1] if parameter.name.startswith("NAME") else parameter.name.lower().removesuffix("...")
+    descriptions = (f"The {noun}.", f"The {noun}s.", f"The name of the {noun}.", f"The names of the {noun}s.")
+    return not parameter.default and parameter.description in descriptions
 
 
 def _argument_usage(argument: Any) -> str:

@@ -1,7 +1,7 @@
 """The reference of faults, from their declarations and each protocol's `faults.toml`."""
 
 from collections import Counter
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import groupby
 
 from docs.generate.markdown import bullets, code_list, paragraph, table
@@ -36,7 +36,8 @@ def blocks() -> Iterator[str]:
         f"""The sections below list what each protocol has besides {code_list(UNIVERSAL_KINDS)}. Each entry names the
         operations that the fault hits, and in parentheses a precondition that the request must meet. "Reads" and
         "writes" are those of data. Without `--mode`, the operation's first entry applies. A source is part of the real
-        service's documentation or client, or says why none is needed."""
+        service's documentation or client, or says why none is needed. If an effect names none, its source is the API
+        reference of the entry's operations."""
     )
     yield paragraph(
         f"""`chaos explore` tries each entry unless it says otherwise. It tries one that is explored on request only if
@@ -48,6 +49,8 @@ def blocks() -> Iterator[str]:
         description for file in files.values() for description in dict.fromkeys(map(_description, file.behaviour))
     )
     shared = [description for description, count in counts.items() if count >= SHARING_PROTOCOLS_MIN]
+    usual_source = Counter(file.errors_source for file in files.values() if file.errors).most_common(1)[0][0]
+    yield paragraph(f"Unless a protocol names a source for its further codes, this is the source: {usual_source}.")
     yield "An entry without an effect has the one that several protocols share:"
     yield bullets(f"`{command}`: {effect}" for command, effect in shared)
     for protocol, file in files.items():
@@ -57,16 +60,20 @@ def blocks() -> Iterator[str]:
         if file.on_request:
             yield paragraph(f"{code_list(file.on_request)} is explored only on request.")
         if file.errors:
-            yield paragraph(f"`error --code` also takes these. Source: {file.errors_source}.")
+            source = "" if file.errors_source == usual_source else f"Source: {file.errors_source}."
+            yield paragraph(f"`error --code` also takes these. {source}")
             codes_by_operations: dict[str, list[str]] = {}
             for code, (_, names) in file.errors.items():
-                codes_by_operations.setdefault(_operations(names), []).append(code)
+                codes_by_operations.setdefault(_shortest_list(names, protocol), []).append(code)
             yield bullets(f"{code_list(codes)} on {operations}" for operations, codes in codes_by_operations.items())
 
 
 def _kind_row(kind: Kind) -> Sequence[str]:
     protocols = [protocol for protocol in sorted(PROTOCOL_NAMES) if operations_for(kind, protocol)]
-    targets = "every protocol" if len(protocols) == len(PROTOCOL_NAMES) else ", ".join(protocols)
+    others = sorted(set(PROTOCOL_NAMES).difference(protocols))
+    targets = ", ".join(protocols)
+    if len(others) < len(protocols) / 2:
+        targets = f"every protocol except {', '.join(others)}" if others else "every protocol"
     return f"`{kind}`", kind.spec.summary, _parameters(kind.spec.parameters), targets
 
 
@@ -128,11 +135,28 @@ def _behaviour_items(behaviours: Sequence[Behaviour], shared: Collection[tuple[s
     def details(behaviour: Behaviour) -> str:
         needs = ", ".join(filter(None, (behaviour.needs, behaviour.legal_if)))
         description = _description(behaviour)
-        effect = "" if description in shared else description[1]
+        own_reference = f"Source: API reference, {code_list(behaviour.operations)}."
+        effect = "" if description in shared else description[1].removesuffix(own_reference)
         return f"{_operations(behaviour.operations)}{needs and f' ({needs})'}. {effect} {EXPLORED[behaviour.explore]}"
 
     for text, neighbours in groupby(behaviours, details):
-        yield f"{code_list(_description(behaviour)[0] for behaviour in neighbours)} on {text}"
+        yield f"{_alternatives(_description(behaviour)[0] for behaviour in neighbours)} on {text}"
+
+
+def _alternatives(commands: Iterable[str]) -> str:
+    """Return the commands as code. Those that differ only in their last word become one, as in `a --mode b|c`."""
+    parts = (command.rpartition(" ") for command in commands)
+    return code_list(
+        start + "|".join(last for *_, last in group) for start, group in groupby(parts, lambda part: part[0] + part[1])
+    )
+
+
+def _shortest_list(names: Sequence[str], protocol: str) -> str:
+    """Return the operations of an error code, or those that lack it if they are far fewer."""
+    others = [name for name in operations_for(Kind.ERROR, protocol) if name not in names]
+    if others and GROUPS.keys().isdisjoint([*names, *others]) and len(others) < len(names) / 2:
+        return f"{GROUPS['all']} except {_operations(others)}"
+    return _operations(names)
 
 
 def _operations(names: Sequence[str]) -> str:

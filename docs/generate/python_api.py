@@ -7,10 +7,11 @@ for Tenfold's own protocols. The methods for users are those that the class's bl
 import inspect
 from collections.abc import Iterator
 from importlib import import_module
+from itertools import chain
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from docs.generate.docstrings import describe_class, describe_function, public_members
+from docs.generate.docstrings import Shared, describe_class, describe_function, public_members
 from docs.generate.markdown import paragraph, table
 from tenfold.client import generate
 from tenfold.cluster.extensions import manifests
@@ -173,6 +174,10 @@ def _index() -> Iterator[str]:
         """The signatures are those for asyncio. With `SyncClient` and `SyncLocalCluster`, leave out `await`, and write
         `with` and `for` instead of `async with` and `async for`."""
     )
+    yield paragraph(
+        """A signature leaves out the types that are listed at the top of its page, and a type that is simply that of
+        the default, as in `reverse=False`. A function whose signature shows no result returns None."""
+    )
     rows = []
     for name, topic in TOPICS.items():
         links = [f"[{item.__name__}](python-{name}.md#{item.__name__.lower()})" for item in definitions(topic)]
@@ -184,19 +189,21 @@ def _page(topic: Topic) -> Iterator[str]:
     yield f"# {topic.title} in Python"
     examples = f", and the [examples](../{topic.introduction}.md)" if topic.introduction else ""
     yield f"See the [index of the API](python-api.md){examples}."
+    members = {item: _members_for_users(item) for item in definitions(topic) if inspect.isclass(item)}
+    functions = [item for item in definitions(topic) if item not in members]
+    shared = Shared.of(definitions(topic), chain(functions, *(by_name.values() for by_name in members.values())))
+    yield from shared.blocks()
     for definition in definitions(topic):
-        if inspect.isclass(definition):
+        if definition in members:
             has_constructor = definition.__name__ in CONSTRUCTED_BY_USERS
-            yield from describe_class(definition, _members_for_users(definition), has_constructor=has_constructor)
+            yield from describe_class(definition, members[definition], shared, has_constructor=has_constructor)
         else:
-            yield from describe_function(definition)
+            yield from describe_function(definition, shared)
 
 
-def _members_for_users(owner: type) -> list[str]:
-    if owner.__name__ in CHOSEN_MEMBERS:
-        return list(CHOSEN_MEMBERS[owner.__name__])
-    offered = dir(_blocking_version(owner) or owner)
-    return [name for name in public_members(owner) if name in offered]
+def _members_for_users(owner: type) -> dict[str, Any]:
+    offered = CHOSEN_MEMBERS.get(owner.__name__, dir(_blocking_version(owner) or owner))
+    return {name: member for name, member in public_members(owner).items() if name in offered}
 
 
 def _blocking_version(owner: type) -> type | None:

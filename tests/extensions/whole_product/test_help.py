@@ -21,6 +21,18 @@ def test_an_outdated_reference_page_fails_the_check(tmp_path, capsys):
     assert "out of date: reference/limits.md;" in capsys.readouterr().err
 
 
+def describing_section(name, path, sections):
+    """Follow the links from a command to the section that should describe one of its options."""
+    section = sections[path]
+    if link := re.search(rf"`{name}`.*: See \[(.*)\]", section):
+        return sections[f"tenfold {link[1]}"]
+    if f"[{name}]" in section or (name in cli.COMMON_OPTIONS and cli.ALL_COMMON_OPTIONS in section):
+        return sections["Common options"]
+    if (link := re.search(r"All parameters of \[(.*)\]", section)) and not re.search(rf"\* `{name}[ `]", section):
+        return describing_section(name, f"tenfold {link[1]}", sections)
+    return section
+
+
 def test_each_option_is_described_with_its_command_or_where_that_links():
     headings_and_texts = re.split(r"^#+ (.*)$", "\n".join(cli.blocks()), flags=re.MULTILINE)[1:]
     sections = dict(zip(headings_and_texts[::2], headings_and_texts[1::2], strict=True))
@@ -28,11 +40,8 @@ def test_each_option_is_described_with_its_command_or_where_that_links():
         if hasattr(command, "commands"):
             continue
         for option in (parameter for parameter in command.params if parameter.param_type_name == "option"):
-            name, section = option.opts[0], sections[path]
-            if link := re.search(rf"`{name}`.*: See \[(.*)\]", section):
-                section = sections[f"tenfold {link[1]}"]
-            elif f"[{name}]" in section:
-                section = sections["Common options"]
+            name = option.opts[0]
+            section = describing_section(name, path, sections)
             description = " ".join((option.help or "").partition(" Default: ")[0].split())
             assert re.search(rf"^\* `{name}[ `].*{re.escape(description)}", section, re.MULTILINE), (path, name)
 
