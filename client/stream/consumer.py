@@ -52,11 +52,13 @@ class Consumer(Member):
         return self._deliveries.loop(partial(self._poll, 1, itemgetter(0)))
 
     def batches(self, most: int = 1000) -> AsyncGenerator[Delivery[Records]]:
-        """Yield deliveries of up to `most` records each. The records of a batch come from a single partition.
+        """Yield deliveries of up to `most` records each.
 
-        async for delivery in client.stream.consume("clicks", group="billing").batches():
-            async with delivery as records:
-                ...
+            async for delivery in client.stream.consume("clicks", group="billing").batches():
+                async with delivery as records:
+                    ...
+
+        The records of a batch come from a single partition.
         """
         return self._deliveries.loop(partial(self._poll, as_int(most, "most", low=1), list))
 

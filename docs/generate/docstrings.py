@@ -126,8 +126,8 @@ def _attributes(owner: type, properties: Iterable[tuple[str, str]]) -> Iterator[
     """Yield the list of a class's fields and `properties`, each of which is a declaration and a docstring."""
     members = public_members(owner)
     bases = reversed(_own_classes(owner))
-    attributes = [(field, text) for base in bases for name, field, text in _fields(base) if name not in members]
-    attributes += properties
+    fields = {name: (field, text) for base in bases for name, field, text in _fields(base) if name not in members}
+    attributes = [*fields.values(), *properties]
     if any(docstring for _, docstring in attributes):
         yield "Attributes:"
         yield bullets(f"`{field}`. {docstring}" if docstring else f"`{field}`" for field, docstring in attributes)
