@@ -36,7 +36,7 @@ def blocks() -> Iterator[str]:
 
 
 def _codes(*, definite: bool) -> Iterator[str]:
-    codes = [code for code, row in TABLE.items() if code is not Code.OK and row.definite == definite]
+    codes: list[Code] = [code for code, row in TABLE.items() if code is not Code.OK and row.definite == definite]
     yield _exit_codes(codes)
     for is_transient, label in ((False, "These are not transient:"), (True, "These are transient:")):
         yield label
