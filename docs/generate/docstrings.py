@@ -196,8 +196,8 @@ def _shared_keywords(signatures: Iterable[list[str]]) -> list[str]:
 def _abbreviate(parameters: list[str], keywords: list[str]) -> list[str]:
     if not keywords or parameters[-len(keywords) :] != keywords:
         return parameters
-    own = parameters[: -len(keywords)]
-    return [*(own[:-1] if own[-1] == "*" else own), SHARED_KEYWORDS]
+    unshared = parameters[: -len(keywords)]
+    return [*(unshared[:-1] if unshared[-1] == "*" else unshared), SHARED_KEYWORDS]
 
 
 def _signature(function: Callable[..., object], parameters: list[str], prefix: str = "") -> str:

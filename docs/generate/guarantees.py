@@ -117,7 +117,7 @@ def blocks() -> Iterator[str]:
     isolated = {name: guarantee for name, guarantee in guarantees_of(APPEND_WORKLOADS).items() if guarantee.bug}
     for promise in dict.fromkeys(guarantee.promise for guarantee in isolated.values()):
         yield promise
-        rows = ((f"`{name}`", f"`--bug {own.bug}`") for name, own in isolated.items() if own.promise == promise)
+        rows = ((f"`{name}`", f"`--bug {entry.bug}`") for name, entry in isolated.items() if entry.promise == promise)
         yield table(("Guarantee", "To break it"), rows)
     yield "## Other workloads"
     yield paragraph(

@@ -309,16 +309,16 @@ class Keys(FencedTable):
 
         async def read_parts(cursor: str | None) -> Page:
             scan = self.client.kv.scan(cursor=cursor, **options)
-            found: list[KvItem] = []
+            scanned: list[KvItem] = []
             for part in range(1, parts + 1):
                 if not loops:
-                    found += (await scan.page(items)).items
+                    scanned += (await scan.page(items)).items
                     continue
                 async for item in scan:
-                    found.append(item)
-                    if len(found) == part * items:
+                    scanned.append(item)
+                    if len(scanned) == part * items:
                         break
-            return Page(found, scan.cursor)
+            return Page(scanned, scan.cursor)
 
         cursor = count_back([None, *self._cursors], position)
         for _ in range(2):

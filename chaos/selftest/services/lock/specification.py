@@ -393,8 +393,8 @@ class LocksSpecification(Specification):
         """Return how often `on_lost` was called, which needs the loss of the whole lease. A block reports any loss."""
         self._advance(call)
         lease = self.sessions.pop(session, None)
-        own = [claim for claims in self.in_use.values() for claim in claims if claim.lease is lease]
-        was_lost = not all(map(self._holds, own))
+        session_claims = [claim for claims in self.in_use.values() for claim in claims if claim.lease is lease]
+        was_lost = not all(map(self._holds, session_claims))
         self.in_use = {held: claims for held, claims in self.in_use.items() if claims[0].lease is not lease}
         for lock in self.locks.values():
             lock.remove([claim for claim in lock.holders if claim.lease is lease], "released")

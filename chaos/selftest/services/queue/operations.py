@@ -459,10 +459,10 @@ class Queues(QueueTable):
             for _ in outcomes:
                 if not await self._receive(self._jobs, self._dead_letters_of("jobs"), take, visibility=LONG_S):
                     break
-            taken = list(zip(map(peek_item, deliveries), outcomes, strict=False))
-            for message in (message for message, outcome in taken if outcome == "released"):
+            planned_outcomes = list(zip(map(peek_item, deliveries), outcomes, strict=False))
+            for message in (message for message, outcome in planned_outcomes if outcome == "released"):
                 await self.checked(self.side.client.queue).release(message, delay=2.0)
-            await self.check("settle", self.within(RELEASED_S, settle()), taken)
+            await self.check("settle", self.within(RELEASED_S, settle()), planned_outcomes)
         finally:
             await consumer.close()
         self.has_lost_track = False

@@ -464,9 +464,11 @@ class QueuesSpecification(Specification):
                 require(len(running) < concurrency, f"more than {concurrency} jobs ran at once")
                 require(not source.is_exhausted(message), f"{message} was delivered more than max_receives times")
                 earlier = [
-                    one for one in source.messages[: source.messages.index(message)] if one.group == message.group
+                    sibling
+                    for sibling in source.messages[: source.messages.index(message)]
+                    if sibling.group == message.group
                 ]
-                is_next = all(source.is_exhausted(one) and one not in running for one in earlier)
+                is_next = all(source.is_exhausted(sibling) and sibling not in running for sibling in earlier)
                 require(is_next or not source.settings["fifo"], f"the group of {message} was not processed in order")
                 require(record["delivery_count"] > message.deliveries, f"a delivery of {message} was not counted")
                 message.untried += tuple(range(message.deliveries + 1, record["delivery_count"]))  # only prefetched

@@ -417,7 +417,9 @@ class Topics(SpecifiedTable):
             aggregation = stream.windows(
                 self._topic, kind, total, key=key, time=lambda record: event_time(origin, record.offset), **options
             )
-            running = run(lambda one: [one.key, -(-one.start_ms // 1000), one.value, one.over], has_late=True)
+            running = run(
+                lambda result: [result.key, -(-result.start_ms // 1000), result.value, result.over], has_late=True
+            )
             options["time"] = origin
             check = partial(self.check, "windows", self.within(LEAVE_TIMEOUT_S, running), self._topic, shape, reducer)
         await reply_of(check(**options))

@@ -422,8 +422,8 @@ class StreamsSpecification(Specification):
             unfinished += delivery["records"] if delivery["outcome"] == "unfinished" else []
         offsets = {}
         for number, partition in enumerate(found.partitions):
-            own = [record for record in delivered if record["partition"] == number]
-            shown = own + [record for record in failed if record["partition"] == number]
+            in_partition = [record for record in delivered if record["partition"] == number]
+            shown = in_partition + [record for record in failed if record["partition"] == number]
             begin = {number: committed[number]} if number in committed else start
             end = "latest" if reply["was_idle"] else {number: shown[-1]["offset"] + 1 if shown else 0}
             expected = self._range(call, number, begin, end, shown)
@@ -432,13 +432,15 @@ class StreamsSpecification(Specification):
                 f"partition {number} should have delivered the offsets {[record.offset for record in expected]}",
             )
             # It commits up to the first unprocessed record. It need not commit a partition that it has not read.
-            own = [*takewhile(lambda record: record not in unfinished, own)]
-            lowest = own[-1]["offset"] + 1 if own else min(_resolve(partition, number, begin), default=0)
-            first = max(lowest, *_resolve(partition, number, begin)) if not own else lowest
+            in_partition = [*takewhile(lambda record: record not in unfinished, in_partition)]
+            lowest = (
+                in_partition[-1]["offset"] + 1 if in_partition else min(_resolve(partition, number, begin), default=0)
+            )
+            first = max(lowest, *_resolve(partition, number, begin)) if not in_partition else lowest
             kept = [record.offset for record in partition.between(first, partition.end) if not record.is_deletable]
-            if own or number in committed or number in reply["offsets"]:
+            if in_partition or number in committed or number in reply["offsets"]:
                 offsets[number] = Between(
-                    0 if begin == "earliest" and not own else lowest, min(kept, default=partition.end)
+                    0 if begin == "earliest" and not in_partition else lowest, min(kept, default=partition.end)
                 )
         committed |= reply["offsets"]
         return Fields(offsets=offsets)
